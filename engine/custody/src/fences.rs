@@ -130,21 +130,28 @@ impl Fence {
         (self.is_after_crash, self.is_expected_back) = (false, false);
     }
 
-    /// Takes note of what became of a log at `at_ms`. Returns whether nothing is left to wait for.
+    /// Whether it matters what became of a log at `at_ms`. A later fence is for the log of the
+    /// node's next run.
+    pub(crate) fn is_changed_by(&self, notice: &Notice, at_ms: i64) -> bool {
+        self.source_since_ms < at_ms
+            && match notice {
+                Notice::Left { node } => *node == self.source.node,
+                Notice::Stays { node } => *node == self.source.node && !self.is_expected_back,
+                Notice::Moved { from, .. } => *from == self.source,
+            }
+    }
+
+    /// Takes note of that. Returns whether nothing is left to wait for.
     pub(crate) fn hear(&mut self, notice: &Notice, at_ms: i64, now: Now) -> bool {
-        // A later fence is for the log of the node's next run.
-        if self.source_since_ms >= at_ms {
-            return false;
-        }
         match notice {
-            Notice::Left { node } => return *node == self.source.node,
-            Notice::Stays { node } => self.is_expected_back |= *node == self.source.node,
-            Notice::Moved { from, to } if *from == self.source => {
+            _ if !self.is_changed_by(notice, at_ms) => {}
+            Notice::Left { .. } => return true,
+            Notice::Stays { .. } => self.is_expected_back = true,
+            Notice::Moved { to, .. } => {
                 (self.source, self.source_since_ms) = (to.clone(), at_ms.min(now.unix_ms));
                 (self.answered_ms, self.is_expected_back) = (now.monotonic_ms, false);
                 self.unanswered_since_ms = None;
             }
-            Notice::Moved { .. } => {}
         }
         false
     }

@@ -3,8 +3,9 @@
 //! A silent holder is waited for `PATIENCE_MS` after a crash, and otherwise for `SILENCE_MS_MAX`.
 //! After that it is waited for while this node cannot send either, since that delays nothing.
 
+use super::put_off::TAKES_OTHERS;
 use super::stalls::{self, REVIEW_MS, Stall, Stalls};
-use super::{Custody, OWN, Pair};
+use super::{Custody, Log, OWN, Pair};
 use crate::effects::{Effect, Member, Note, Reply, ShardQuestion, ShardState};
 use crate::fences::{Fence, GONE_MS, PATIENCE_MS};
 use crate::marks::is_late;
@@ -114,7 +115,7 @@ impl Custody {
         (self.logs.get_mut(&pair.log)?.inquiries).get_mut(&pair.source)
     }
 
-    fn fences(&mut self, log: &LogId) -> impl Iterator<Item = &mut Fence> + use<'_> {
+    pub(super) fn fences(&mut self, log: &LogId) -> impl Iterator<Item = &mut Fence> + use<'_> {
         (self.logs.get_mut(log).into_iter()).flat_map(|log| &mut log.fences)
     }
 
@@ -391,7 +392,12 @@ impl Custody {
             let (id, due) = (log.clone(), due.iter().map(|one| one.number).collect());
             let mut kept = [&kept[..], &self.unreached].concat();
             (self.put_off).retain(|_, until_ms| self.now.monotonic_ms < *until_ms);
-            kept.extend(self.put_off.keys().cloned());
+            kept.extend(
+                self.put_off
+                    .keys()
+                    .filter(|it| !it.starts_with(TAKES_OTHERS))
+                    .cloned(),
+            );
             self.with_states(log, since_ms - USUAL_LAG_MS, move |this, shards| {
                 if this.minority.doubts(&holder) {
                     let mut behind = receivers::behind(&shards, true, this.now.unix_ms);
@@ -399,7 +405,12 @@ impl Custody {
                     kept.extend(this.minority.lacking(behind, this.now.monotonic_ms));
                 }
                 receivers::add_own_identities([&mut kept].into_iter(), &[], &this.destinations);
-                kept.extend(receivers::behind(&shards, by_tenant, this.now.unix_ms));
+                let mut behind = receivers::behind(&shards, by_tenant, this.now.unix_ms);
+                if !by_tenant {
+                    let certain = receivers::behind(&shards, true, this.now.unix_ms);
+                    behind.retain(|it| certain.contains(it) || !this.takes_other_tenants(it));
+                }
+                kept.extend(behind);
                 this.release_silent(&id, &due, &kept);
             });
         }
@@ -485,8 +496,23 @@ impl Custody {
         }
     }
 
+    /// Most notices of peers are known, and name no log that is still waited for.
+    fn apply_all<'a>(&mut self, notices: impl Iterator<Item = &'a (i64, Notice)> + Clone) {
+        for id in self.log_ids() {
+            for (at_ms, notice) in notices.clone() {
+                let is_asked = |log: &Log| match notice {
+                    Notice::Moved { from, .. } => log.inquiries.contains_key(from),
+                    _ => log.inquiries.keys().any(|it| it.node == notice.node()),
+                };
+                if self.logs.get(&id).is_some_and(is_asked) {
+                    self.apply_to(&id, notice, *at_ms);
+                }
+            }
+        }
+    }
+
     pub(super) fn apply_to(&mut self, log: &LogId, notice: &Notice, at_ms: i64) {
-        if self.fences(log).all(|one| one.source.node != notice.node()) {
+        if !self.fences(log).any(|one| one.is_changed_by(notice, at_ms)) {
             return;
         }
         let now = self.now;
@@ -512,9 +538,7 @@ impl Custody {
             return;
         }
         self.with_notices(|this, notices, members| {
-            for (at_ms, notice) in notices.iter().flatten() {
-                this.apply(notice, *at_ms);
-            }
+            this.apply_all(notices.iter().flatten());
             let inquiries = this.logs.values().flat_map(|log| log.inquiries.values());
             let resting = inquiries.filter(|_| !this.unreached.is_empty());
             let pause_ms = resting.map(|one| one.pause_ms).min().unwrap_or(0);

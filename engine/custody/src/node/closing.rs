@@ -1,11 +1,11 @@
-//! Closes the fences of a node's own log: for handovers, and at its start.
+//! Closes fences: for handovers, and at a node's start.
 
 use super::{Custody, OWN, hold};
 use crate::arrivals::Peers;
 use crate::effects::{Effect, Reply, Ticket};
 use crate::fences::{Fence, PATIENCE_MS, START_MS, Targets, by_shard};
 use crate::marks::{id_at, restart_id};
-use crate::protocol::Source;
+use crate::protocol::{LogId, Source};
 use ringscrape_cluster::{Now, View};
 use ringscrape_remote_write::internal::EVERY_TARGET;
 use ringscrape_wal::scrape::Position;
@@ -27,7 +27,7 @@ impl Custody {
             let mut fence = self.new_fence(source, id, targets.clone());
             fence.set_unheard_for(*ago_ms, self.now);
             fence.allow_for_start(self.now);
-            self.close(fence, |_, _| {});
+            self.close(&OWN, fence, |_, _| {});
         }
     }
 
@@ -51,7 +51,7 @@ impl Custody {
         for log in Vec::from_iter(self.logs.keys().filter(|id| **id != OWN).cloned()) {
             let (node, targets) = (self.me.clone(), self.by_shard(&[EVERY_TARGET]));
             let fence = self.new_fence(Source { node, log }, id_at(now.unix_ms), targets);
-            self.close(fence, |_, _| {});
+            self.close(&OWN, fence, |_, _| {});
         }
     }
 
@@ -73,7 +73,7 @@ impl Custody {
         let fence = self.new_fence(source, id_at(at_ms), targets);
         self.unconfirmed
             .insert(ticket, now.monotonic_ms + SAVE_MS_MAX);
-        self.close(fence, move |this, _| {
+        self.close(&OWN, fence, move |this, _| {
             if this.unconfirmed.remove(&ticket).is_some() {
                 this.finish(ticket, Reply::Done);
             }
@@ -106,22 +106,27 @@ impl Custody {
         Fence::new(self.number(), (source, id), targets, self.now)
     }
 
-    /// Closes a new fence in the node's own log, and saves it.
+    /// Closes a new fence in a log, and saves it.
     pub(super) fn close(
         &mut self,
+        id: &LogId,
         fence: Fence,
         then: impl FnOnce(&mut Self, Reply) + Send + 'static,
     ) {
-        let (number, source) = (fence.number, fence.source.clone());
-        self.ask_shards(&OWN, hold(&fence), move |this, reply| {
+        let Some(log) = self.logs.get_mut(id) else {
+            return;
+        };
+        let (number, source, question) = (fence.number, fence.source.clone(), hold(&fence));
+        log.fences.push(fence);
+        let log = id.clone();
+        self.ask_shards(id, question, move |this, reply| {
             let from = this.positions_in(reply);
-            if let Some(fence) = (this.own().fences.iter_mut()).find(|one| one.number == number) {
-                fence.from = Some(from);
+            if let Some(fence) = this.fences(&log).find(|one| one.number == number) {
+                fence.from.get_or_insert(from);
             }
-            this.save_then(&OWN, then);
+            this.save_then(&log, then);
         });
-        self.own().fences.push(fence);
-        self.inquire_soon(&OWN, source);
+        self.inquire_soon(id, source);
     }
 
     /// Where the shards have closed a fence.

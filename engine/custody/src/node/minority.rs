@@ -48,7 +48,7 @@ impl Custody {
         if has_taken_over && !self.minority.backlogs.is_empty() {
             let (source, targets) = (Source::own_log_of(&self.me), self.by_shard(&[EVERY_TARGET]));
             let fence = self.new_fence(source, id_at(self.now.unix_ms), targets);
-            self.close(fence, |_, _| {});
+            self.close(&OWN, fence, |_, _| {});
         }
     }
 

@@ -12,8 +12,16 @@ use ringscrape_remote_write::LastAnswer;
 const PEERS_MAX: usize = 5;
 /// How long an answer counts. The peers are asked again in less.
 const VALID_MS: u64 = 10_000;
+/// Precedes the identity of an endpoint that has just taken samples although some tenant fails.
+pub(super) const TAKES_OTHERS: &str = "\0takes ";
 
 impl Custody {
+    /// Whether any node has lately seen that the endpoint's failure does not concern all tenants.
+    pub(super) fn takes_other_tenants(&self, identity: &str) -> bool {
+        self.put_off
+            .contains_key(&[TAKES_OTHERS, identity].concat())
+    }
+
     pub(super) fn ask_put_off(&mut self, members: &[Member]) {
         let peers = members.iter().filter(|one| one.is_running).take(PEERS_MAX);
         for node in peers.map(|one| one.name.clone()).chain([self.me.clone()]) {
@@ -49,6 +57,14 @@ impl Custody {
                     let fails = |name| shard.endpoints.iter().any(|one| one.identity == name);
                     let failing = shard.behind.iter().filter(|it| fails(split_lacking(it).0));
                     found.extend(failing.cloned());
+                    let is_taken = |it: &LastAnswer| {
+                        it.status / 100 == 2 && it.at_ms.abs_diff(this.now.unix_ms) < VALID_MS
+                    };
+                    let taking = shard
+                        .endpoints
+                        .iter()
+                        .filter(|one| one.answer.iter().any(is_taken));
+                    found.extend(taking.map(|one| [TAKES_OTHERS, &one.identity].concat()));
                 }
             }
             this.answer_put_off(ticket, logs, found);

@@ -416,6 +416,19 @@ fn a_target_waits_for_the_owner_before_one_that_crashes() {
 }
 
 #[test]
+fn so_does_a_target_in_an_adopted_log() {
+    let mut cluster = Cluster::of(&["first", "adopter"]);
+    cluster.members = vec![vec!["first"]];
+    cluster.set_state("first", 204, Some(0));
+    let fence = json!({"parts": parts(), "id": crate::marks::id_at(START_MS)});
+    let fences = earlier(json!({"second": [fence]})).fences;
+    cluster.with("adopter", |it, now| it.adopt(manifest(LOG, 0), fences, now));
+    cluster.with("adopter", |it, now| it.crashed("second", now));
+    cluster.run(60);
+    assert_eq!(cluster.waits_for("adopter"), ["first"]);
+}
+
+#[test]
 fn a_resumed_node_lets_its_peers_go_first_but_not_those_that_it_hands_over_to() {
     for (hands_over, waits_for) in [(false, &[][..]), (true, &["a"][..])] {
         let mut cluster = Cluster::of(&["a", "next", "silent"]);
@@ -838,5 +851,30 @@ fn a_fence_that_has_opened_for_healthy_tenants_does_so_again_after_a_restart() {
         cluster.run(40);
         assert_eq!(cluster.nodes["a"].lacking, ["receiver\0failing"]);
         cluster.start("a", earlier(json!(cluster.nodes["a"].saved)));
+    }
+}
+
+#[test]
+fn a_peer_can_show_that_only_one_tenant_fails() {
+    for (status, is_whole_kept) in [(204, false), (503, true)] {
+        let mut cluster = Cluster::of(&["a", "peer"]);
+        cluster.members = vec![vec!["peer"]];
+        cluster.hand_over("b", "a", 1);
+        cluster.with("a", |custody, now| custody.crashed("b", now));
+        cluster.run(25);
+        cluster.set_state("a", 503, Some(START_MS));
+        cluster.set_state("peer", status, Some(START_MS));
+        let error = cluster.nodes["a"].state.clone().unwrap().answer;
+        for node in cluster.nodes.values_mut() {
+            let state = node.state.as_mut().unwrap();
+            (state.stats.batches_pending, state.error) = (1, error.clone());
+            node.behind = vec!["receiver\0failing".to_owned()];
+        }
+        cluster.run(10);
+        let is_kept = |entry| cluster.nodes["a"].lacking.iter().any(|it| it == entry);
+        assert_eq!(
+            ["receiver\0failing", "receiver"].map(is_kept),
+            [true, is_whole_kept]
+        );
     }
 }

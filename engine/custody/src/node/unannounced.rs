@@ -9,7 +9,7 @@ use crate::arrivals::{Assigned, Peers, RECENT_MS, Unannounced};
 use crate::effects::{Effect, Reply, ShardQuestion};
 use crate::fences::{Fence, Targets};
 use crate::marks::{id_at, number_of};
-use crate::protocol::{Notice, Source};
+use crate::protocol::{LogId, Notice, Source};
 use crate::receivers::{self, USUAL_LAG_MS};
 use ringscrape_cluster::{Now, Timeline};
 use ringscrape_remote_write::internal::EVERY_TARGET;
@@ -172,7 +172,7 @@ impl Custody {
             self.with_all_logs(move |this, logs| {
                 // They are no guesses, since a handover would cover only the later records.
                 for log in logs.into_iter().filter(|_| !kept.is_empty()) {
-                    this.close_at(&place, log, this.by_shard(&kept), false);
+                    this.close_at(&OWN, &place, log, this.by_shard(&kept), false);
                 }
                 this.replace_gate(over.fence, place, Unannounced::default(), Logs::new());
             });
@@ -235,10 +235,10 @@ impl Custody {
                 Source::own_log_of(&node),
                 self.now.unix_ms.abs_diff(until_ms),
             );
-            self.close_at(&place, log, self.by_shard(&keys), false);
+            self.close_at(&OWN, &place, log, self.by_shard(&keys), false);
         }
         let moved = self.by_shard(&found.moved);
-        (others.into_iter()).for_each(|log| self.close_at(&place, log, moved.clone(), true));
+        (others.into_iter()).for_each(|log| self.close_at(&OWN, &place, log, moved.clone(), true));
         self.effects.push(Effect::Release {
             log: OWN,
             fence: gate,
@@ -252,20 +252,29 @@ impl Custody {
         let is_link = |one: &&Fence| {
             one.source.node == node && !one.is_after_crash && !one.is_guess && !one.is_for_all()
         };
-        let links = self.logs[&OWN].fences.iter().filter(is_link);
-        let links = links.filter_map(|it| Some(((it.id, it.from.clone()?), it.targets.clone())));
-        let (links, node) = (Vec::from_iter(links), node.to_owned());
-        if links.is_empty() {
-            return then(self);
-        }
-        self.with_backlogs(move |this, logs| {
+        let links = self.logs.iter().flat_map(|(id, log)| {
+            let own = log.fences.iter().filter(is_link);
+            own.filter_map(|it| Some((id.clone(), (it.id, it.from.clone()?), it.targets.clone())))
+        });
+        let (links, node) = (BTreeSet::from_iter(links), node.to_owned());
+        let with_logs: fn(&mut Self, WithLogs) = match links.last() {
+            None => return then(self),
+            Some((None, ..)) => Self::with_backlogs,
+            // An adopted log is itself a sign of backlogs.
+            Some(_) => Self::with_all_logs,
+        };
+        let close = move |this: &mut Self, mut logs: Logs| {
+            logs.insert(Source::own_log_of(&this.me), 0);
             for log in logs.into_iter().filter(|(log, _)| log.node != node) {
-                for (place, targets) in &links {
-                    this.close_at(place, log.clone(), targets.clone(), false);
+                for (id, place, targets) in &links {
+                    if (&log.0.node, &log.0.log) != (&this.me, id) {
+                        this.close_at(id, place, log.clone(), targets.clone(), false);
+                    }
                 }
             }
             then(this);
-        });
+        };
+        with_logs(self, Box::new(close));
     }
 
     /// Records that the cluster has taken this node for dead. The targets that it took over behind
@@ -279,27 +288,34 @@ impl Custody {
         let close = move |this: &mut Self, logs: Logs| {
             for (place, targets) in guesses {
                 for log in logs.clone() {
-                    this.close_at(&place, log, targets.clone(), true);
+                    this.close_at(&OWN, &place, log, targets.clone(), true);
                 }
             }
         };
         self.inherit_notices(|this| this.with_all_logs(close));
     }
 
-    fn close_at(&mut self, place: &Place, log: (Source, u64), targets: Targets, is_guess: bool) {
+    fn close_at(
+        &mut self,
+        id: &LogId,
+        place: &Place,
+        log: (Source, u64),
+        targets: Targets,
+        is_guess: bool,
+    ) {
         // Otherwise each crash during an outage would multiply the fences.
         let is_same = |one: &Fence| {
             (one.id, &one.source, &one.targets) == (place.0, &log.0, &targets)
                 && one.from.as_ref() == Some(&place.1)
                 && (is_guess || !one.is_guess)
         };
-        if self.own().fences.iter().any(is_same) {
+        if (self.logs.get(id)).is_none_or(|log| log.fences.iter().any(is_same)) {
             return;
         }
         let mut fence = self.new_fence(log.0, place.0, targets);
         (fence.from, fence.is_guess) = (Some(place.1.clone()), is_guess);
         fence.set_unheard_for(log.1, self.now);
-        self.close(fence, |_, _| {});
+        self.close(id, fence, |_, _| {});
     }
 
     /// Calls `then` with all logs if there are signs of backlogs, and otherwise with none.
