@@ -128,11 +128,22 @@ impl Drill {
     }
 
     /// Whether another node has scraped the same slot. The receiver takes only one node's run of
-    /// such scrapes, of which retention may have deleted more.
-    fn has_twin(&self, (id, record): (RecordId, &Record)) -> bool {
+    /// such scrapes, of which retention or a lost disk may have taken some.
+    fn has_twin(
+        &self,
+        (id, record): (RecordId, &Record),
+        is_such: impl Fn(&Record) -> bool,
+    ) -> bool {
         let slot = |it: &Record| (it.target.key, it.target.slots().number_at(it.timestamp_ms));
         let mut all = self.books.records.iter().enumerate();
-        all.any(|(other, it)| other != id && slot(it) == slot(record))
+        all.any(|(other, it)| other != id && slot(it) == slot(record) && is_such(it))
+    }
+
+    fn is_behind_partition(&self, record: &Record) -> bool {
+        let mut cuts = self.faults.iter().filter(|it| it.kind == Kind::Partition);
+        cuts.any(|it| {
+            it.node == Some(record.node) && (it.from_ms..it.to_ms).contains(&record.logged_ms)
+        })
     }
 
     /// Whether the faults have kept a record out of reach until its peers had to go on without it.
@@ -186,7 +197,9 @@ impl Drill {
             // Whether refused markers were needed is checked with the series.
             None if record.samples >> sample.0.name & 1 == 0 => {}
             None if has_slot(store, (id, record), sample) => {}
-            None if self.has_expired((id, record)) && self.has_twin((id, record)) => {}
+            None if self.has_expired((id, record)) && self.has_twin((id, record), |_| true) => {}
+            None if self.is_behind_partition(record)
+                && self.has_twin((id, record), |it| it.end == Some(End::DiskLost)) => {}
             None => {
                 let limit = self
                     .is_overtaken(index, (id, record))
