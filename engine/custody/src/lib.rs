@@ -23,6 +23,7 @@ mod protocol;
 mod receivers;
 mod relay;
 mod rules;
+mod run;
 mod whereabouts;
 
 pub use arrivals::{Assigned, Peers};
@@ -36,3 +37,4 @@ pub use protocol::{
 };
 pub use receivers::is_waiting_futile;
 pub use relay::Way;
+pub use run::{Run, SavedRun};

@@ -151,7 +151,7 @@ impl Clustering {
             losses: self.fitness.losses.clone(),
             room: self.room.clone(),
             relayed: self.serving.links.relayed(),
-            recent_crashes: self.runs.recent_crashes(),
+            recent_crashes: self.runs.with(|run, now| run.recent_crashes(now)),
             slots_missed_by_restart: self.slots_missed_by_restart,
             slots_missed_by_discovery: self.arrivals.slots_missed,
             origins: self.serving.adopted.origins(),

@@ -1,74 +1,34 @@
-//! Decides when a starting node joins its cluster: once discovery and the configuration store have
-//! answered, or after a timeout.
+//! Asks whether a starting node may join its cluster, and warns of what it does not know by then.
 
 use crate::control::jobs::Jobs;
-use std::time::{Duration, Instant};
+use ringscrape_cluster::Now;
+use ringscrape_custody::Run;
 use tracing::warn;
 
-/// How long a starting node waits for discovery before it joins anyway.
-const DISCOVERY_TIMEOUT: Duration = Duration::from_secs(60);
-/// How long a starting node waits for the configuration store, and for discovery of the jobs
-/// defined there. This timeout is shorter because a stored configuration may name a service that
-/// never answers, and must not keep nodes from joining. So may a Kubernetes ScrapeConfig.
-const STORE_TIMEOUT: Duration = Duration::from_secs(10);
-
-/// Delays joining until the node knows the targets that it would be assigned.
-pub(super) struct Joining {
-    /// When the wait began; `None` once it is over.
-    started: Option<Instant>,
+/// See [`Run::may_join`].
+pub(super) fn may_join(run: &mut Run, (jobs, knows_stored): (&Jobs, bool), has_given_up: impl FnOnce() -> bool, now: Now) -> bool {
+    let was_waiting = run.join_wait_ms(now).is_some();
+    let may_join = run.may_join(knows_stored, |it| jobs.have_answered(it), has_given_up, now);
+    if was_waiting && run.join_wait_ms(now).is_none() {
+        warn_of_unknown(jobs, knows_stored);
+    }
+    may_join
 }
 
-impl Joining {
-    pub(super) fn new() -> Self {
-        Self {
-            started: Some(Instant::now()),
-        }
-    }
-
-    /// When the next timeout expires.
-    pub(super) fn due(&self) -> Option<Instant> {
-        self.started.map(|at| at + next_timeout(at.elapsed()))
-    }
-
-    /// Whether the node may join. Once true, it stays true.
-    pub(super) fn is_over(&mut self, jobs: &Jobs, knows_stored: bool) -> bool {
-        if self
-            .started
-            .is_some_and(|at| joins(at.elapsed(), jobs, knows_stored))
-        {
-            self.started = None;
+fn warn_of_unknown(jobs: &Jobs, knows_stored: bool) {
             if !knows_stored {
-                warn!(
-                    "the store of configurations has not answered; joining the cluster with the \
-                     configurations known so far, and applying the rest once it answers"
-                );
-            }
-            let unanswered = jobs.unanswered(true);
-            if !unanswered.is_empty() {
-                warn!(
-                    jobs = unanswered.join(", "),
-                    "discovery of some jobs has not answered; joining the cluster without their \
-                     targets, which will be scraped once they are discovered"
-                );
-            }
-        }
-        self.started.is_none()
+        warn!(
+            "the store of configurations has not answered; joining the cluster with the \
+             configurations known so far, and applying the rest once it answers"
+        );
     }
-}
-
-/// Whether the node knows its targets or has waited long enough. `knows_stored` is true if the
-/// store has answered, or there is none.
-fn joins(waited: Duration, jobs: &Jobs, knows_stored: bool) -> bool {
-    let with_stored = waited < STORE_TIMEOUT;
-    let knows_jobs = knows_stored || !with_stored;
-    waited >= DISCOVERY_TIMEOUT || knows_jobs && jobs.have_answered(with_stored)
-}
-
-/// The next timeout after `waited`.
-fn next_timeout(waited: Duration) -> Duration {
-    match waited < STORE_TIMEOUT {
-        true => STORE_TIMEOUT,
-        false => DISCOVERY_TIMEOUT,
+    let unanswered = jobs.unanswered(true);
+    if !unanswered.is_empty() {
+        warn!(
+            jobs = unanswered.join(", "),
+            "discovery of some jobs has not answered; joining the cluster without their \
+             targets, which will be scraped once they are discovered"
+        );
     }
 }
 
@@ -77,6 +37,18 @@ mod tests {
     use super::*;
     use crate::control::jobs::tests::{configured, found};
 
+    fn seconds(count: u64) -> Now {
+        Now { unix_ms: 0, monotonic_ms: count * 1_000 }
+    }
+
+    fn run() -> Run {
+        Run::new("a", Default::default(), 0, seconds(0))
+    }
+
+    fn joins(now: Now, jobs: &Jobs, knows_stored: bool) -> bool {
+        may_join(&mut run(), (jobs, knows_stored), || false, now)
+    }
+
     #[test]
     fn a_server_that_an_object_names_is_waited_for_like_a_stored_one() {
         let mut object = configured("object, http_sd_configs: [url: 'http://sd.test']", None);
@@ -84,14 +56,13 @@ mod tests {
         source.networks = Some(Default::default());
         let mut jobs = Jobs::new(1);
         jobs.apply(&[object], 0, 0);
-        assert!(!joins(Duration::from_secs(9), &jobs, true));
-        assert!(joins(Duration::from_secs(10), &jobs, true));
+        assert!(!joins(seconds(9), &jobs, true));
+        assert!(joins(seconds(10), &jobs, true));
     }
 
     #[test]
     fn the_file_is_waited_for_longer_than_what_is_stored() {
         let mut jobs = Jobs::new(1);
-        let seconds = Duration::from_secs;
         assert!(joins(seconds(0), &jobs, true), "there is no job");
         let all = [configured("own", None), configured("stored", Some("x"))];
         jobs.apply(&all, 0, 0);
@@ -108,7 +79,7 @@ mod tests {
         );
         assert!(joins(seconds(10), &jobs, false));
         assert_eq!(
-            [0, 9, 10, 60].map(|waited| next_timeout(seconds(waited)).as_secs()),
+            [0, 9, 10, 60].map(|waited| waited + run().join_wait_ms(seconds(waited)).unwrap() / 1_000),
             [10, 10, 60, 60]
         );
     }

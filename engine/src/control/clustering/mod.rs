@@ -41,7 +41,6 @@ pub(crate) use custodian::has_saved_fences;
 use fitness::{Fitness, Round};
 pub(crate) use gossip::Gossip;
 use history::History;
-use joining::Joining;
 pub(super) use lateness::Room;
 use leave::Leave;
 pub(super) use losses::Losses;
@@ -85,7 +84,6 @@ pub(super) struct Clustering {
     apply_at_ms: Option<i64>,
     /// The desired state that was last sent to the gossip thread.
     proposed: Option<DesiredState>,
-    joining: Joining,
     is_drained: bool,
     is_isolated: bool,
     leaving: Option<Leave>,
@@ -96,9 +94,6 @@ pub(super) struct Clustering {
     fitness: Fitness,
     room: Room,
     runs: Runs,
-    /// The time of the previous run's crash. Set only if this run has kept that run's targets, and
-    /// until the scrapes missed since the crash are counted.
-    gap_from_ms: Option<i64>,
     slots_missed_by_restart: u64,
     storage_path: PathBuf,
     costs: CostWatch,
@@ -142,7 +137,6 @@ impl Clustering {
             timeline,
             apply_at_ms: Some(i64::MIN),
             proposed: None,
-            joining: Joining::new(),
             is_drained: false,
             is_isolated: false,
             leaving: None,
@@ -158,7 +152,6 @@ impl Clustering {
             },
             runs,
             room: Room::new(options),
-            gap_from_ms: None,
             slots_missed_by_restart: 0,
             storage_path: storage_path.to_owned(),
             costs: CostWatch::new(gossip.options.budget_samples_per_s),
@@ -193,7 +186,7 @@ impl Clustering {
         if options.skips_crash_wait {
             custodian.with(|custody, _| custody.skip_crash_wait());
         }
-        (self.runs).record(self.links(), move || custodian.with(runs::others));
+        (self.runs).record(self.links(), custodian);
         self.serving.custodian.start(shards.mailboxes()).await;
         crate::task::spawn(inquiries::carry(self.inquirer.clone(), self.gossip.peers()));
         fronts::exchange(self.serving.fronts.clone(), self.gossip.peers());
@@ -233,7 +226,9 @@ impl Clustering {
             Instant::now() + Duration::from_millis(wait_ms.unsigned_abs())
         });
         let leave = self.leaving.as_ref().map(|leaving| leaving.due);
-        let timers = [view, leave, self.joining.due(), self.fitness.due()];
+        let join_ms = self.runs.with(|run, now| run.join_wait_ms(now));
+        let join = join_ms.map(|ms| Instant::now() + Duration::from_millis(ms));
+        let timers = [view, leave, join, self.fitness.due()];
         timers
             .into_iter()
             .flatten()
@@ -314,7 +309,7 @@ impl Clustering {
                     Event::Founded(founder) | Event::Joined(founder) => {
                         self.upgrade.check();
                         // A node that is slow to stop keeps the cluster's identity alive.
-                        let at_ms = match self.runs.was_last() {
+                        let at_ms = match self.runs.with(|run, _| run.earlier().was_last) {
                             true => clock::now_ms(),
                             false => founder.founded_ms,
                         };
@@ -322,14 +317,11 @@ impl Clustering {
                         shards.broadcast(message).await;
                     }
                     Event::GoOn => shards.broadcast(|| Message::Resume).await,
-                    Event::Resumed { .. } => self.gap_from_ms = self.runs.crashed_ms(),
-                    // This node was declared dead, so the scrapes missed since its crash are
-                    // counted by the nodes that take over its targets.
-                    Event::Died { .. } => self.gap_from_ms = None,
                     Event::Isolated(is_isolated) => self.is_isolated = *is_isolated,
                     _ => {}
                 }
                 (self.serving.custodian).with(|custody, now| custody.note_event(&event, now));
+                self.runs.with(|run, _| run.note_event(&event));
                 self.history.record(event);
             }
             FromGossip::ResumeShard(shard) => shards.send(shard, Message::Resume).await,
@@ -420,23 +412,16 @@ impl Clustering {
     /// Records whether this node is scraping, and counts the scrapes that it missed because of a
     /// crash.
     pub(super) fn note_progress(&mut self, jobs: &Jobs) {
-        let is_scraping =
-            self.joining.due().is_none() && !matches!(self.readiness(), Readiness::Starting);
-        self.runs.set_scraping(is_scraping);
-        if let Some(from_ms) = self.gap_from_ms.take_if(|_| is_scraping) {
+        let is_ready = !matches!(self.readiness(), Readiness::Starting);
+        if let Some(from_ms) = self.runs.with(|run, _| run.set_ready(is_ready)) {
             self.slots_missed_by_restart += jobs.slots_between(from_ms, clock::now_ms());
         }
     }
 
     /// Sends this node's desired state to the gossip thread, if it has changed.
     pub(super) async fn propose(&mut self, jobs: &Jobs, knows_stored: bool) {
-        // After a crash, join without waiting for jobs whose discovery is silent and which this
-        // node has given up. The node still owns its targets, and nobody scrapes them while it
-        // waits to join.
-        let may_join = self.joining.is_over(jobs, knows_stored)
-            || knows_stored
-                && self.runs.crashed_ms().is_some()
-                && self.fitness.has_given_up_silent(jobs);
+        let has_given_up = || self.fitness.has_given_up_silent(jobs);
+        let may_join = (self.runs).with(|run, now| joining::may_join(run, (jobs, knows_stored), has_given_up, now));
         let may_join = may_join && self.upgrade.identity().is_some();
         let is_willing = may_join && !self.is_drained && self.leaving.is_none();
         let desired = DesiredState {
@@ -509,12 +494,11 @@ impl Clustering {
         mut flush: Flush,
         signal: impl Future<Output = ()>,
     ) -> Result<(), RunError> {
-        let mut members = self.timeline.view_at(i64::MAX).members().iter();
-        (self.runs).set_last(members.all(|one| one.name == *self.timeline.me()));
+        self.runs.with(|run, _| run.stop(&self.timeline));
         let has_left = self.leaving.as_ref().is_some_and(|one| one.has_ended);
         let left_ms = self.serving.custodian.with(|it, now| it.flush_left_ms(now));
         let left_ms = left_ms.unwrap_or(flush.deadline_ms);
-        let custodian = self.serving.custodian.clone();
+        let (custodian, links) = (self.serving.custodian.clone(), self.links());
         let node = (self.gossip, self.serving);
         let result = if has_left {
             self.fitness.backlogs.pass_on(&custodian).await;
@@ -531,7 +515,7 @@ impl Clustering {
             stopping::stop_at_once(node, shards, flush).await
         };
         if result.is_ok() {
-            self.runs.end(custodian.with(runs::others)).await;
+            self.runs.save(false, &links, &custodian).await;
         }
         result
     }

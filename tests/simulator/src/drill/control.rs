@@ -6,15 +6,12 @@ use super::node::{Phase, Update};
 use super::plan::Kind;
 use super::shard::{Io, Shard};
 use super::targets::{EMPTY, JOBS, job_id};
-use super::{Drill, Ms, SECOND, now};
+use super::{Drill, Ms, now};
 use crate::network::NodeId;
 use ringscrape_assignment::Ending;
 use ringscrape_cluster::member::{HeavyTarget, JobVersion};
 use ringscrape_cluster::state::DesiredState;
 use ringscrape_custody::Assigned;
-
-/// How long a starting node waits for discovery before it joins anyway.
-const DISCOVERY_TIMEOUT_MS: Ms = 60 * SECOND;
 
 impl Drill {
     /// Calls into a node's shard.
@@ -169,11 +166,10 @@ impl Drill {
                 .filter(|job| !node.jobs[*job].has_answered)
                 .map(job_id)
         };
-        let has_given_up =
-            node.before.scraping_until_ms.is_some() && node.checks.has_given_up(silent());
-        let has_waited = self.now_ms - node.started_ms >= DISCOVERY_TIMEOUT_MS;
-        node.has_joined = node.has_joined || has_waited || silent().next().is_none();
-        let is_willing = (node.has_joined || has_given_up) && node.phase == Phase::Running;
+        let has_given_up = || node.checks.has_given_up(silent());
+        let have_answered = |_| silent().next().is_none();
+        let may_join = (node.run).may_join(true, have_answered, has_given_up, now(self.now_ms));
+        let is_willing = may_join && node.phase == Phase::Running;
         let versions = (0..JOBS).map(|job| JobVersion {
             job: job_id(job),
             config_hash: node.jobs[job].version.hash,
@@ -199,8 +195,7 @@ impl Drill {
     /// Counts the slots that a node has missed between a crash and its return.
     fn count_gap(&mut self, id: NodeId) {
         let (now_ms, node) = (self.now_ms, &mut self.nodes[id]);
-        let is_scraping = node.has_joined && node.is_ready(now_ms);
-        let Some(from_ms) = node.gap_from_ms.take_if(|_| is_scraping) else {
+        let Some(from_ms) = node.run.set_ready(node.is_ready(now_ms)) else {
             return;
         };
         let assigned = node.jobs.iter().flat_map(|job| job.sent.values());

@@ -351,7 +351,10 @@ impl Drill {
             Effect::AskShards(_, log, ShardQuestion::Hold { fence, targets, .. }) => {
                 let keys = Vec::from_iter(targets.iter().flat_map(|keys| keys.iter()));
                 let source = self.nodes[id].custody.source_of(*fence).cloned();
-                self.note(id, format_args!("closes {fence} in {log:?} behind {source:?} for {keys:x?}"));
+                self.note(
+                    id,
+                    format_args!("closes {fence} in {log:?} behind {source:?} for {keys:x?}"),
+                );
             }
             Effect::Copy {
                 log,
@@ -359,15 +362,20 @@ impl Drill {
                 id: as_id,
                 ..
             } => self.note(id, format_args!("copies {log:?} to {node} as {as_id}")),
-            Effect::Release { log, fence, lacking } => {
+            Effect::Release {
+                log,
+                fence,
+                lacking,
+            } => {
                 let node = &mut self.nodes[id];
                 if node.errands.told.insert(*fence, lacking.clone()).as_ref() != Some(lacking) {
-                    self.note(id, format_args!("opens {fence} in {log:?} but for {lacking:?}"));
+                    self.note(
+                        id,
+                        format_args!("opens {fence} in {log:?} but for {lacking:?}"),
+                    );
                 }
             }
-            Effect::Finished(_, Reply::Marks(_))
-            | Effect::Tell(..)
-            | Effect::Note(_) => {
+            Effect::Finished(_, Reply::Marks(_)) | Effect::Tell(..) | Effect::Note(_) => {
                 self.note(id, format_args!("{effect:?}"));
             }
             _ => {}

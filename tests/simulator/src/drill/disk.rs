@@ -1,10 +1,10 @@
 //! Simulates a node's disk: files in memory that outlast a killed process, and can be full or hang.
 
 use super::books::RecordId;
-use super::node::Runs;
 use super::shaping::CheckpointFiles;
 use super::{Ms, START_MS};
 use ringscrape_config::Destination;
+use ringscrape_custody::SavedRun;
 use ringscrape_custody::{LogId, Manifest, MovedLog, SavedFences};
 use ringscrape_shard::log::disk::{Disk, Failed};
 use ringscrape_wal::storage::{FileEntry, Storage, StorageFile};
@@ -32,7 +32,7 @@ pub(super) struct Volume {
     /// The node's own log, and the adopted ones.
     pub(super) folders: BTreeMap<LogId, Folder>,
     pub(super) moves: Vec<MovedLog>,
-    pub(super) runs: Runs,
+    pub(super) runs: SavedRun,
     /// For the judge: the timestamps of the records that were unsent when the process was killed.
     pub(super) unsent_ms: Option<(Ms, Ms)>,
     pub(super) checkpoints: CheckpointFiles,

@@ -65,11 +65,7 @@ impl Drill {
                     continue;
                 }
                 Event::StoodStill { .. } => self.on_custody(id, Custody::follow_all),
-                Event::Resumed { .. } => {
-                    node.gap_from_ms = node.before.scraping_until_ms.map(|at_ms| at_ms + 500);
-                }
-                Event::Died { .. } => node.gap_from_ms = None,
-                _ => {}
+                _ => node.run.note_event(&event),
             }
             self.on_custody(id, |custody, now| custody.note_event(&event, now));
             self.note(id, format_args!("{event:?}"));

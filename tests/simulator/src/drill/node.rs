@@ -14,7 +14,7 @@ use ringscrape_cluster::fitness::{Asking, Checks, Report};
 use ringscrape_cluster::state::{DesiredState, Own};
 use ringscrape_cluster::{State, Timeline};
 use ringscrape_config::{Endpoint, endpoint_hash};
-use ringscrape_custody::{Custody, Earlier, LogId, Manifest, Peers, Ticket, Way};
+use ringscrape_custody::{Custody, Earlier, LogId, Manifest, Run, Ticket, Way};
 use ringscrape_shard::internal::Commons;
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -22,10 +22,6 @@ use std::sync::Arc;
 /// The defaults of `--cluster.detection-time` and `--cluster.forget-after`.
 pub(super) const DETECTION_MS: Ms = 2 * SECOND;
 const FORGET_AFTER_MS: u64 = 45_000;
-/// A node is in a crash loop after this many crashes, until it has run for `STABLE_AFTER_MS`.
-const LOOP_CRASHES: usize = 3;
-const CRASHES_KEPT_MS: Ms = 300 * SECOND;
-const STABLE_AFTER_MS: Ms = 30 * SECOND;
 
 /// A node's place in the run is the last digit of its name. A new name adds this to the number.
 pub(super) const NEW_NAME: usize = 10;
@@ -45,19 +41,6 @@ pub(super) enum Phase {
 
 /// A node, and when its process was started.
 pub(super) type Process = (NodeId, Ms);
-
-/// The content of `runs.json`.
-#[derive(Debug, Clone, Default)]
-pub(super) struct Runs {
-    pub(super) name: Option<String>,
-    pub(super) is_running: bool,
-    pub(super) is_last: bool,
-    pub(super) crashes_ms: Vec<Ms>,
-    pub(super) scraping_until_ms: Option<Ms>,
-    pub(super) has_failures: bool,
-    pub(super) peers: Peers,
-    pub(super) with_results: BTreeMap<String, Ms>,
-}
 
 /// A running health check.
 #[derive(Debug)]
@@ -93,11 +76,9 @@ pub(super) struct Node {
     pub(super) is_rolled: bool,
     /// Whether that gives targets another label.
     pub(super) relabels: bool,
-    pub(super) before: Runs,
+    pub(super) run: Run,
     /// Whether the latest write of `runs.json` has failed.
     pub(super) are_runs_old: bool,
-    /// When the previous run crashed, until the slots missed since then are counted.
-    pub(super) gap_from_ms: Option<Ms>,
 
     pub(super) state: State,
     /// Whether `state` has had an input since it was asked whom to contact.
@@ -108,7 +89,6 @@ pub(super) struct Node {
     pub(super) vanished: Vec<(String, u64)>,
     pub(super) applied: Arc<Timeline>,
     pub(super) apply_ms: Ms,
-    pub(super) has_joined: bool,
     pub(super) proposed: Option<DesiredState>,
 
     /// The list that discovery last reported for each job.
@@ -169,16 +149,14 @@ impl Node {
             started_ms: now_ms,
             is_rolled: restart.is_some(),
             relabels: restart.is_some_and(|one| one.relabels()),
-            before: Runs::default(),
+            run: Run::new(&name(number), Default::default(), seed, now(now_ms)),
             are_runs_old: false,
-            gap_from_ms: None,
             applied: state.timeline().clone(),
             state,
             has_news: false,
             verdicts: Default::default(),
             vanished: Vec::new(),
             apply_ms: Ms::MAX,
-            has_joined: false,
             proposed: None,
             discovered: Default::default(),
             discover_ms: now_ms + (seed % 500) as Ms,
@@ -204,10 +182,12 @@ impl Node {
         let now_ms = self.started_ms;
         (self.listed, self.spoke) = (old.listed, old.spoke.filter(|_| old.name == self.name));
         self.volume = std::mem::take(&mut old.volume);
-        self.before = self.volume.runs.clone();
-        let crashes_ms = &mut self.before.crashes_ms;
-        crashes_ms.extend(self.before.is_running.then_some(now_ms));
-        crashes_ms.retain(|at_ms| now_ms - at_ms <= CRASHES_KEPT_MS);
+        self.run = Run::new(
+            &self.name,
+            self.volume.runs.clone(),
+            self.run.disk(),
+            now(now_ms),
+        );
         self.checks = Checks::new(self.is_crash_looping(now_ms), now(now_ms).monotonic_ms);
         self.phase = Phase::Running;
     }
@@ -233,7 +213,7 @@ impl Node {
     }
 
     pub(super) fn is_crash_looping(&self, now_ms: Ms) -> bool {
-        self.before.crashes_ms.len() >= LOOP_CRASHES && now_ms - self.started_ms < STABLE_AFTER_MS
+        self.run.is_crash_looping(now(now_ms))
     }
 
     /// Whether the process runs and is not paused.

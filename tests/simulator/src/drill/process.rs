@@ -3,7 +3,7 @@
 
 use super::books::End;
 use super::disk::{Files, Folder, Volume};
-use super::node::{DETECTION_MS, Node, Phase, Runs};
+use super::node::{DETECTION_MS, Node, Phase};
 use super::open_log::{OpenLog, set_shard_count};
 use super::plan::Kind;
 use super::shaping::Aggregation;
@@ -11,7 +11,7 @@ use super::shard::{Last, Shard};
 use super::{Drill, Ms, SECOND, START_MS, STEP_MS, now};
 use crate::network::NodeId;
 use ringscrape_config::Destination;
-use ringscrape_custody::{Custody, Earlier, LeaveStage, OwnLog, is_waiting_futile};
+use ringscrape_custody::{Custody, Earlier, LeaveStage, OwnLog, Run, is_waiting_futile};
 use ringscrape_shard::figures::EndpointFigures;
 use ringscrape_shard::internal::{Commons, Delivery};
 use std::sync::atomic::Ordering::Relaxed;
@@ -20,8 +20,6 @@ use std::sync::atomic::Ordering::Relaxed;
 const FLUSH_MS: u64 = 10_000;
 /// The default of `batch_send_deadline`. The lag need not show a record that is younger.
 const BATCH_MS: Ms = 5 * SECOND;
-/// How long a failed request counts as recent.
-const RECENT_MS: u64 = 120_000;
 
 impl Drill {
     pub(super) fn is_disk_full(&self, id: NodeId) -> bool {
@@ -63,14 +61,9 @@ impl Drill {
         }
         let mut log = OpenLog::open(folder, &node.commons, self.long.retention_ms, now_ms);
         let earlier = Earlier {
-            name: node.before.name.clone(),
             fences: folder.fences.clone(),
             moves: node.volume.moves.clone(),
-            was_last: node.before.is_last,
-            had_failures: node.before.has_failures,
-            has_crashed: node.before.is_running,
-            peers: node.before.peers.clone(),
-            with_results: node.before.with_results.clone(),
+            ..node.run.earlier()
         };
         node.custody = Custody::new(&node.name, folder.shard_count, earlier, now(now_ms));
         let shard_count = folder.shard_count;
@@ -168,23 +161,8 @@ impl Drill {
         let (now_ms, is_full) = (self.now_ms, self.is_disk_full(id));
         let node = &mut self.nodes[id];
         let (mut links, monotonic_ms) = (node.links.values(), now(now_ms).monotonic_ms);
-        let mut runs = Runs {
-            name: Some(node.name.clone()),
-            has_failures: links.any(|link| link.has_failed_within(RECENT_MS, monotonic_ms)),
-            peers: node.custody.peers(now(now_ms)),
-            with_results: node.custody.with_results(now(now_ms)),
-            is_running,
-            is_last: !is_running && node.applied.view_at(i64::MAX).members().is_empty(),
-            ..Runs::default()
-        };
-        if is_running {
-            runs.crashes_ms.clone_from(&node.before.crashes_ms);
-            // Until this run scrapes, it keeps the time of the previous one.
-            runs.scraping_until_ms = match node.has_joined && node.is_ready(now_ms) {
-                true => Some(now_ms),
-                false => (node.volume.runs.scraping_until_ms).filter(|at| *at < node.started_ms),
-            };
-        }
+        let has_failures = links.any(|link| link.has_failed_within(Run::RECENT_MS, monotonic_ms));
+        let runs = (node.run).saved(is_running, &mut node.custody, has_failures, now(now_ms));
         node.are_runs_old = is_full;
         if !is_full {
             node.volume.runs = runs;
@@ -309,8 +287,10 @@ impl Drill {
     fn stop_shards(&mut self, id: NodeId, until_ms: Ms) {
         self.note(id, format_args!("stops"));
         self.books.stops.push((id, self.now_ms));
-        self.nodes[id].phase = Phase::Stopping(until_ms);
-        self.nodes[id].custody.stop_adopting();
+        let node = &mut self.nodes[id];
+        node.phase = Phase::Stopping(until_ms);
+        node.run.stop(node.state.timeline());
+        node.custody.stop_adopting();
         self.on_shard(id, Shard::stop);
         self.nodes[id].own_log().stop_feeding(self.now_ms);
         for log in self.nodes[id].logs.values_mut() {

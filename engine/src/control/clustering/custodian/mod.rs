@@ -78,15 +78,7 @@ impl Custodian {
         peers: Arc<GossipPeers>,
         runs: &Runs,
     ) -> Self {
-        let earlier = Earlier {
-            name: runs.former_name(),
-            was_last: runs.was_last(),
-            had_failures: runs.had_failures(),
-            has_crashed: runs.has_crashed(),
-            peers: runs.peers_before(),
-            with_results: runs.with_results_before(),
-            ..Earlier::default()
-        };
+        let earlier = runs.with(|run, _| run.earlier());
         let node = (peers.me.to_string(), Some(peers));
         Self::of(storage_path, shard_count, node, earlier)
     }

@@ -48,7 +48,7 @@ struct Shared {
 impl Backlogs {
     pub(super) fn new(peers: Arc<GossipPeers>, runs: Runs, losses: Losses) -> Self {
         let mut witness = Witness::default();
-        for backlog in runs.stranded_before() {
+        for backlog in runs.with(|run, _| run.stranded_before()) {
             witness.hear(backlog, clock::monotonic_ms());
         }
         Self(Arc::new(Shared {
@@ -113,7 +113,7 @@ impl Backlogs {
             }
         };
         let _ = tokio::time::timeout(PASS_ON_TIMEOUT, passing).await;
-        self.0.runs.leave_stranded(left);
+        self.0.runs.with(|run, _| run.leave_stranded(left));
     }
 }
 
