@@ -31,6 +31,9 @@ const LIVE_REST_MS_MAX: u64 = 20_000;
 /// The same for any wait that has lasted this long, as when a single tenant fails for hours.
 const SLOW_AFTER_MS: u64 = 5 * 60_000;
 const SLOW_PAUSE_MS: u64 = 5_000;
+/// A holder that has lately answered is asked again after this long. Otherwise each lost answer
+/// would hold up a whole chain of logs until its timeout.
+const AGAIN_MS: u64 = 1_500;
 const NOTE_AFTER_MS: u64 = 3_000;
 /// While a holder has been silent for this long, so many peers are asked for notices, this often.
 const CATCH_UP_MS: u64 = 2_000;
@@ -41,6 +44,8 @@ const CATCH_UP_PEERS: usize = 3;
 pub(super) struct Inquiry {
     due_ms: u64,
     is_running: bool,
+    /// When another round begins, although this one has not ended.
+    again_ms: Option<u64>,
     pause_ms: u64,
     note_at_ms: Option<u64>,
     review_at_ms: u64,
@@ -53,7 +58,7 @@ impl Inquiry {
     }
 
     pub(super) fn due_ms(&self) -> Option<u64> {
-        (!self.is_running).then_some(self.due_ms)
+        (!self.is_running).then_some(self.due_ms).or(self.again_ms)
     }
 }
 
@@ -72,6 +77,7 @@ impl Custody {
         let inquiry = log.inquiries.entry(source).or_insert(Inquiry {
             due_ms: 0,
             is_running: false,
+            again_ms: None,
             pause_ms: 0,
             note_at_ms: Some(self.now.monotonic_ms + NOTE_AFTER_MS),
             review_at_ms: self.now.monotonic_ms + REVIEW_MS,
@@ -100,6 +106,14 @@ impl Custody {
             for (source, inquiry) in &mut log.inquiries {
                 if (inquiry.due_ms()).is_some_and(|at_ms| at_ms <= self.now.monotonic_ms) {
                     (inquiry.is_running, inquiry.due_ms) = (true, u64::MAX);
+                    let answers = |one: &Fence| {
+                        !one.is_after_crash
+                            && one.silent_ms(self.now) < PATIENCE_MS
+                            && one.source == *source
+                    };
+                    let is_urgent =
+                        inquiry.pause_ms <= PAUSE_MS.1 && log.fences.iter().any(answers);
+                    inquiry.again_ms = is_urgent.then_some(self.now.monotonic_ms + AGAIN_MS);
                     let (log, source) = (id.clone(), source.clone());
                     due.push(Pair { log, source });
                 }

@@ -878,3 +878,13 @@ fn a_peer_can_show_that_only_one_tenant_fails() {
         );
     }
 }
+
+#[test]
+fn a_lost_answer_does_not_hold_a_fence_until_its_timeout() {
+    let mut cluster = Cluster::of(&["a", "b"]);
+    cluster.hand_over("b", "a", 1);
+    cluster.with("a", Custody::tick);
+    assert!(!cluster.with("a", |it, _| it.take_effects()).is_empty());
+    cluster.run(2);
+    assert!(cluster.waits_for("a").is_empty());
+}

@@ -276,3 +276,21 @@ fn a_deferred_series_arrives_whole_whether_or_not_a_new_rule_changes_it() {
         assert_eq!(world.run(4, 403, NOTHING), 24 * TARGETS * SERIES, "{regex}");
     }
 }
+
+#[test]
+fn a_tenant_that_is_forgotten_leaves_no_front_behind() {
+    for phase in 0..20 {
+        let (mut world, fronts) = (World::new(true), Fronts::default());
+        world.queue.join(&fronts, START_MS as i64, now_of(START_MS));
+        world.step(503, |_| true);
+        // No step meets the time of a scrape again.
+        world.now_ms += 20 * 60_000 + 1;
+        let has_front = |world: &World| {
+            (fronts.standings(now_of(world.now_ms)).iter()).any(|one| one.1.is_some())
+        };
+        (0..10 + 7 * phase).for_each(|_| drop(world.step(503, |_| true)));
+        assert!(has_front(&world));
+        assert_eq!(world.run(2, 503, NOTHING), TARGETS * SERIES);
+        assert!(!has_front(&world), "{phase}");
+    }
+}

@@ -6,7 +6,12 @@ use ringscrape_custody::Run;
 use tracing::warn;
 
 /// See [`Run::may_join`].
-pub(super) fn may_join(run: &mut Run, (jobs, knows_stored): (&Jobs, bool), has_given_up: impl FnOnce() -> bool, now: Now) -> bool {
+pub(super) fn may_join(
+    run: &mut Run,
+    (jobs, knows_stored): (&Jobs, bool),
+    has_given_up: impl FnOnce() -> bool,
+    now: Now,
+) -> bool {
     let was_waiting = run.join_wait_ms(now).is_some();
     let may_join = run.may_join(knows_stored, |it| jobs.have_answered(it), has_given_up, now);
     if was_waiting && run.join_wait_ms(now).is_none() {
@@ -16,7 +21,7 @@ pub(super) fn may_join(run: &mut Run, (jobs, knows_stored): (&Jobs, bool), has_g
 }
 
 fn warn_of_unknown(jobs: &Jobs, knows_stored: bool) {
-            if !knows_stored {
+    if !knows_stored {
         warn!(
             "the store of configurations has not answered; joining the cluster with the \
              configurations known so far, and applying the rest once it answers"
@@ -38,7 +43,10 @@ mod tests {
     use crate::control::jobs::tests::{configured, found};
 
     fn seconds(count: u64) -> Now {
-        Now { unix_ms: 0, monotonic_ms: count * 1_000 }
+        Now {
+            unix_ms: 0,
+            monotonic_ms: count * 1_000,
+        }
     }
 
     fn run() -> Run {
@@ -79,7 +87,8 @@ mod tests {
         );
         assert!(joins(seconds(10), &jobs, false));
         assert_eq!(
-            [0, 9, 10, 60].map(|waited| waited + run().join_wait_ms(seconds(waited)).unwrap() / 1_000),
+            [0, 9, 10, 60]
+                .map(|waited| waited + run().join_wait_ms(seconds(waited)).unwrap() / 1_000),
             [10, 10, 60, 60]
         );
     }

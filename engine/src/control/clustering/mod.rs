@@ -421,7 +421,8 @@ impl Clustering {
     /// Sends this node's desired state to the gossip thread, if it has changed.
     pub(super) async fn propose(&mut self, jobs: &Jobs, knows_stored: bool) {
         let has_given_up = || self.fitness.has_given_up_silent(jobs);
-        let may_join = (self.runs).with(|run, now| joining::may_join(run, (jobs, knows_stored), has_given_up, now));
+        let may_join = (self.runs)
+            .with(|run, now| joining::may_join(run, (jobs, knows_stored), has_given_up, now));
         let may_join = may_join && self.upgrade.identity().is_some();
         let is_willing = may_join && !self.is_drained && self.leaving.is_none();
         let desired = DesiredState {

@@ -34,7 +34,10 @@ struct Shared {
 impl Runs {
     /// Reads the file. Blocks on the disk.
     pub(super) fn open(storage_path: &Path, name: &str) -> Self {
-        let (path, random) = (storage_path.join(FILE), ahash::RandomState::new().hash_one(now().unix_ms));
+        let (path, random) = (
+            storage_path.join(FILE),
+            ahash::RandomState::new().hash_one(now().unix_ms),
+        );
         Self(Arc::new(Shared {
             run: Run::new(name, read_json(&path), random, now()).into(),
             path,
@@ -43,7 +46,10 @@ impl Runs {
     }
 
     pub(super) fn with<T>(&self, call: impl FnOnce(&mut Run, Now) -> T) -> T {
-        call(&mut self.0.run.lock().unwrap_or_else(PoisonError::into_inner), now())
+        call(
+            &mut self.0.run.lock().unwrap_or_else(PoisonError::into_inner),
+            now(),
+        )
     }
 
     pub(super) fn disk(&self) -> u64 {
@@ -78,14 +84,21 @@ impl Runs {
     }
 
     /// Returns false, without writing, if the run has ended.
-    pub(super) async fn save(&self, is_running: bool, links: &Links, custodian: &Custodian) -> bool {
+    pub(super) async fn save(
+        &self,
+        is_running: bool,
+        links: &Links,
+        custodian: &Custodian,
+    ) -> bool {
         let mut has_ended = self.0.has_ended.lock().await;
         if *has_ended {
             return false;
         }
         *has_ended = !is_running;
         let has_failures = links.have_failed_within(Duration::from_millis(Run::RECENT_MS));
-        let saved = custodian.with(|custody, _| self.with(|run, now| run.saved(is_running, custody, has_failures, now)));
+        let saved = custodian.with(|custody, _| {
+            self.with(|run, now| run.saved(is_running, custody, has_failures, now))
+        });
         self.write(&saved).await;
         true
     }

@@ -107,3 +107,49 @@ fn needless_and_repeated_steps_are_noticed() {
         assert_eq!(broken, [rule]);
     }
 }
+
+#[test]
+fn retention_counts_nothing_as_lost_that_another_url_has_got() {
+    let suits = |drill: &Drill| matches!(drill.setup.entries[..], [one] if one.has_urls && !one.has_tenants && !one.is_fresh_first);
+    let mut drill = (1..)
+        .map(|seed| Drill::unstarted(seed, false))
+        .find(suits)
+        .unwrap();
+    let (kind, from_ms) = (Kind::ReceiverAll, drill.now_ms + 20 * SECOND);
+    let outage = |detail| plan::Fault {
+        kind,
+        node: None,
+        from_ms,
+        to_ms: from_ms + 200 * SECOND,
+        detail,
+    };
+    let of_one_url = (0..)
+        .map(outage)
+        .find(|it| !it.affects(&drill.setup, (0, 1), None));
+    (drill.faults, drill.long.retention_ms) = (Vec::from_iter(of_one_url), Some(30 * SECOND));
+    drill.found();
+    drill.play_all();
+    for log in drill.nodes.iter().flat_map(|node| node.logs.values()) {
+        log.add_to(&mut drill.books, drill.now_ms);
+    }
+    // The requests that were being repeated are counted too, although they arrive in the end.
+    let (mut missing, mut late, store) = (0, 0, &drill.stores[0]);
+    for (id, record) in drill.books.records.iter().enumerate() {
+        for (series, at_ms, _) in record
+            .all_samples(id)
+            .filter(|it| it.1 < from_ms + 200 * SECOND)
+        {
+            match store.search(series, at_ms) {
+                Ok(at) => {
+                    late += u64::from(store.samples(series)[at].stored_ms > at_ms + 30 * SECOND)
+                }
+                Err(_) => missing += 1,
+            }
+        }
+    }
+    let counted = drill.books.expired;
+    assert!(
+        late < missing && (missing..=missing + late).contains(&counted),
+        "{counted} {missing} {late}"
+    );
+}
