@@ -6,6 +6,7 @@
 
 use crate::protocol::Mark;
 use ringscrape_cluster::Now;
+use ringscrape_remote_write::internal::Asker;
 use ringscrape_wal::scrape::Position;
 use std::collections::{BTreeMap, VecDeque};
 
@@ -18,7 +19,7 @@ const PROMPT_MS_MAX: u64 = 5_000;
 /// The id of a fence has `TAG` in its high bits, and its time in the low `TIME_BITS`. Older
 /// releases use the hash of a handover instead.
 const TAG: u64 = 0xc4a54;
-const TIME_BITS: u32 = 44;
+const TIME_BITS: u32 = u64::BITS - Asker::SERIAL_BITS;
 
 /// The id of a fence that is closed at `at_ms`.
 pub(crate) fn id_at(at_ms: i64) -> u64 {

@@ -5,6 +5,7 @@
 //! It stays closed for single targets and series that the other log has deferred.
 
 use super::EVERY_TARGET;
+use super::fronts::CURRENT_MS;
 use ringscrape_wal::scrape::Position;
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -227,6 +228,15 @@ impl Asker<'_> {
         is_here: &|_| false,
         fences_below: u64::MAX,
     };
+
+    /// The id of a fence has the time of its closing above this many bits.
+    pub const SERIAL_BITS: u32 = 20;
+
+    /// Whether a record is far newer than the asker's fence. A mark that was asked for late has
+    /// such records, although they cannot be older than those behind the fence.
+    pub(super) fn is_long_before(self, record_ms: i64) -> bool {
+        ((self.fences_below >> Self::SERIAL_BITS) as i64) + CURRENT_MS < record_ms
+    }
 
     fn waits_for(self, fence: u64, is_before_mark: bool) -> bool {
         match self.fences_below.max(fence) {

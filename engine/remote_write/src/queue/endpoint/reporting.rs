@@ -36,6 +36,14 @@ impl EndpointQueue {
         }
         let unsent = self.tenants_that(|tenant| {
             tenant.streams.iter().any(|stream| {
+                // It may be keeping step with the very records that the asker holds back.
+                if stream.step.is_ahead
+                    && stream
+                        .oldest_unheld_ms()
+                        .is_some_and(|ms| asker.is_long_before(ms))
+                {
+                    return false;
+                }
                 (!at_end && stream.head(dealt) < end.min(stream.range.end))
                     || stream.oldest_unheld().is_some_and(|oldest| oldest < end)
             })
