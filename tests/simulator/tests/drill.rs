@@ -97,7 +97,7 @@ fn long_outages_with_rollouts_break_no_rule() {
     }
 }
 
-const RARE_LONG: [u64; 11] = [
+const RARE_LONG: [u64; 14] = [
     321,  // A fence that has opened for the healthy tenants is adopted.
     323,  // A mark is asked for late, and `fresh_first` has paused records before it.
     1037, // A lone node takes over while the majority waits for a slow copy.
@@ -109,6 +109,9 @@ const RARE_LONG: [u64; 11] = [
     3024, // A queue forgets a tenant just after its backlog has gone.
     3115, // An adopted log waits for a node that crashes.
     3164, // Answers get lost while a chain of logs is sent.
+    3318, // Only adopted logs fail, and only the nodes' own ones succeed.
+    3360, // A node returns from a partition, and a silent holder has given its log away.
+    3390, // A late mark has records that keep step with those behind the fence.
 ];
 
 #[test]

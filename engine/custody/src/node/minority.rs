@@ -32,6 +32,10 @@ impl Minority {
         self.is_isolated || self.unheard.contains(node)
     }
 
+    pub(super) fn has_seen_backlogs(&self, now_ms: u64) -> bool {
+        self.backlogs.values().any(|until_ms| now_ms < *until_ms)
+    }
+
     /// Notes what is `behind` at present, and returns all that the majority may still lack.
     pub(super) fn lacking(&mut self, behind: Vec<String>, now_ms: u64) -> Vec<String> {
         self.backlogs.retain(|_, until_ms| now_ms < *until_ms);

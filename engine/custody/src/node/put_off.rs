@@ -12,7 +12,7 @@ use ringscrape_remote_write::LastAnswer;
 const PEERS_MAX: usize = 5;
 /// How long an answer counts. The peers are asked again in less.
 const VALID_MS: u64 = 10_000;
-/// Precedes the identity of an endpoint that has just taken samples although some tenant fails.
+/// Precedes the identity of an endpoint that has just taken samples of some tenant.
 pub(super) const TAKES_OTHERS: &str = "\0takes ";
 
 impl Custody {
@@ -51,12 +51,6 @@ impl Custody {
                 |it: &LastAnswer| it.at_ms > since_ms && matches!(it.status, 429 | 500..);
             if let Reply::ShardStates(shards) = reply {
                 for mut shard in shards {
-                    shard
-                        .endpoints
-                        .retain(|one| one.error.iter().any(is_put_off));
-                    let fails = |name| shard.endpoints.iter().any(|one| one.identity == name);
-                    let failing = shard.behind.iter().filter(|it| fails(split_lacking(it).0));
-                    found.extend(failing.cloned());
                     let is_taken = |it: &LastAnswer| {
                         it.status / 100 == 2 && it.at_ms.abs_diff(this.now.unix_ms) < VALID_MS
                     };
@@ -65,6 +59,12 @@ impl Custody {
                         .iter()
                         .filter(|one| one.answer.iter().any(is_taken));
                     found.extend(taking.map(|one| [TAKES_OTHERS, &one.identity].concat()));
+                    shard
+                        .endpoints
+                        .retain(|one| one.error.iter().any(is_put_off));
+                    let fails = |name| shard.endpoints.iter().any(|one| one.identity == name);
+                    let failing = shard.behind.iter().filter(|it| fails(split_lacking(it).0));
+                    found.extend(failing.cloned());
                 }
             }
             this.answer_put_off(ticket, logs, found);

@@ -281,6 +281,10 @@ impl Custody {
     /// a partition must also wait for the logs that have begun or moved on the other side.
     pub(super) fn reunited(&mut self, now: Now) {
         (self.now, self.has_inherited) = (now, false);
+        // A silent holder may have given its log away, which only peers can tell.
+        let all = self.logs.values_mut().flat_map(|log| &mut log.fences);
+        all.for_each(|one| one.allow_for_start(now));
+        self.catch_up_ms = self.catch_up_ms.map(|_| 0);
         let guesses = self.logs[&OWN].fences.iter().filter(|one| one.is_guess);
         let guesses =
             guesses.filter_map(|it| Some(((it.id, it.from.clone()?), it.targets.clone())));
@@ -314,6 +318,8 @@ impl Custody {
         }
         let mut fence = self.new_fence(log.0, place.0, targets);
         (fence.from, fence.is_guess) = (Some(place.1.clone()), is_guess);
+        // This node may not have heard of all moves since the time of the place.
+        fence.source_since_ms = fence.source_since_ms.min(fence.since_ms());
         fence.set_unheard_for(log.1, self.now);
         self.close(id, fence, |_, _| {});
     }
@@ -325,6 +331,7 @@ impl Custody {
         self.ask_shards(&OWN, question, move |this, reply| {
             let is_slow = |one: &Fence| !one.is_after_crash && one.age_ms(now) > USUAL_WAIT_MS;
             let is_troubled = this.troubled_ms > Some(since_ms)
+                || this.minority.has_seen_backlogs(now.monotonic_ms)
                 || this.logs[&OWN].fences.iter().any(is_slow)
                 || matches!(reply, Reply::ShardStates(it) if receivers::has_trouble(&it, since_ms));
             match is_troubled {

@@ -120,7 +120,7 @@ fn retention_counts_nothing_as_lost_that_another_url_has_got() {
         kind,
         node: None,
         from_ms,
-        to_ms: from_ms + 200 * SECOND,
+        to_ms: from_ms + 500 * SECOND,
         detail,
     };
     let of_one_url = (0..)
@@ -132,12 +132,12 @@ fn retention_counts_nothing_as_lost_that_another_url_has_got() {
     for log in drill.nodes.iter().flat_map(|node| node.logs.values()) {
         log.add_to(&mut drill.books, drill.now_ms);
     }
-    // The requests that were being repeated are counted too, although they arrive in the end.
+    // What the queues had in memory is counted too, although it arrives in the end.
     let (mut missing, mut late, store) = (0, 0, &drill.stores[0]);
     for (id, record) in drill.books.records.iter().enumerate() {
         for (series, at_ms, _) in record
             .all_samples(id)
-            .filter(|it| it.1 < from_ms + 200 * SECOND)
+            .filter(|it| it.1 < from_ms + 500 * SECOND)
         {
             match store.search(series, at_ms) {
                 Ok(at) => {
@@ -149,7 +149,7 @@ fn retention_counts_nothing_as_lost_that_another_url_has_got() {
     }
     let counted = drill.books.expired;
     assert!(
-        late < missing && (missing..=missing + late).contains(&counted),
+        missing > 0 && (missing..=missing + late).contains(&counted),
         "{counted} {missing} {late}"
     );
 }
