@@ -50,6 +50,8 @@ pub(crate) struct Fence {
     pub(crate) id: u64,
     /// How far that log must be sent. `None` until its holder has said so.
     pub(crate) mark: Option<Mark>,
+    /// When this run has got that mark, on the wall clock.
+    pub(crate) marked_ms: Option<i64>,
     /// Whether the holder has crashed or may have, and has not answered since.
     pub(crate) is_after_crash: bool,
     /// Whether the holder has stopped with the log on its disk, and not answered since.
@@ -82,6 +84,7 @@ impl Fence {
             source_since_ms: now.unix_ms,
             id,
             mark: None,
+            marked_ms: None,
             is_after_crash: false,
             is_expected_back: false,
             is_guess: false,
@@ -148,6 +151,8 @@ impl Fence {
             Notice::Left { .. } => return true,
             Notice::Stays { .. } => self.is_expected_back = true,
             Notice::Moved { to, .. } => {
+                // A mark from after the move is a position in the log of the node's next run.
+                self.mark.take_if(|_| self.marked_ms > Some(at_ms));
                 (self.source, self.source_since_ms) = (to.clone(), at_ms.min(now.unix_ms));
                 (self.answered_ms, self.is_expected_back) = (now.monotonic_ms, false);
                 self.unanswered_since_ms = None;
@@ -283,6 +288,22 @@ impl SavedFences {
 mod tests {
     use super::*;
     use crate::marks::awaited_below;
+
+    #[test]
+    fn a_mark_follows_a_log_only_if_it_is_older_than_the_move() {
+        let [from, to] = ["a", "b"].map(Source::own_log_of);
+        let now = Now {
+            unix_ms: 0,
+            monotonic_ms: 0,
+        };
+        for (marked_ms, is_kept) in [(1, true), (3, false)] {
+            let mut fence = Fence::new(1, (from.clone(), 7), by_shard(&[1], 1), now);
+            (fence.mark, fence.marked_ms) = (Some(Mark::new(7, &[])), Some(marked_ms));
+            let (from, to) = (from.clone(), to.clone());
+            fence.hear(&Notice::Moved { from, to }, 2, now);
+            assert_eq!(fence.mark.is_some(), is_kept);
+        }
+    }
 
     /// `0b7c0af` saves no `since_ms`, and `f3ba5ddf` sets it anew when the awaited log moves.
     #[test]

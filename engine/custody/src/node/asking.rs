@@ -173,11 +173,13 @@ impl Custody {
             let Reply::Marks(marks) = reply else {
                 return this.ask_moves(pair, None);
             };
+            let now_ms = this.now.unix_ms;
             for fence in this
-                .fences(&pair.log)
+                .fences_of(&pair)
                 .filter(|it| numbers.contains(&it.number))
             {
                 fence.mark = marks.iter().find(|mark| mark.id == fence.id).cloned();
+                fence.marked_ms = Some(now_ms);
             }
             this.ask_lacking(pair);
         });

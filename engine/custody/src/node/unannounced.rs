@@ -318,8 +318,14 @@ impl Custody {
         }
         let mut fence = self.new_fence(log.0, place.0, targets);
         (fence.from, fence.is_guess) = (Some(place.1.clone()), is_guess);
-        // This node may not have heard of all moves since the time of the place.
-        fence.source_since_ms = fence.source_since_ms.min(fence.since_ms());
+        // The log may have moved since the time of the place, without this node hearing of it.
+        let has_moved = |(at_ms, notice): &(i64, Notice)| {
+            *at_ms > fence.since_ms()
+                && matches!(notice, Notice::Moved { from, .. } if *from == fence.source)
+        };
+        if !self.notices().any(has_moved) {
+            fence.source_since_ms = fence.source_since_ms.min(fence.since_ms());
+        }
         fence.set_unheard_for(log.1, self.now);
         self.close(id, fence, |_, _| {});
     }
