@@ -97,21 +97,23 @@ fn long_outages_with_rollouts_break_no_rule() {
     }
 }
 
-const RARE_LONG: [u64; 14] = [
-    321,  // A fence that has opened for the healthy tenants is adopted.
-    323,  // A mark is asked for late, and `fresh_first` has paused records before it.
-    1037, // A lone node takes over while the majority waits for a slow copy.
-    1100, // A lone node knows of failing tenants only from its peers, and gets its targets back.
-    1142, // A backlog returns after the receiver, and later than retention allows.
-    1154, // Retention deletes a tenant's records that wait at a fence.
-    2012, // A node returns late, and its new records follow many that were overtaken.
-    2064, // Only a peer can see that the receiver takes other tenants.
-    3024, // A queue forgets a tenant just after its backlog has gone.
-    3115, // An adopted log waits for a node that crashes.
-    3164, // Answers get lost while a chain of logs is sent.
-    3318, // Only adopted logs fail, and only the nodes' own ones succeed.
-    3360, // A node returns from a partition, and a silent holder has given its log away.
-    3390, // A late mark has records that keep step with those behind the fence.
+const RARE_LONG: [u64; 16] = [
+    321,     // A fence that has opened for the healthy tenants is adopted.
+    323,     // A mark is asked for late, and `fresh_first` has paused records before it.
+    1037,    // A lone node takes over while the majority waits for a slow copy.
+    1100,    // A lone node knows of failing tenants only from its peers, and gets its targets back.
+    1142,    // A backlog returns after the receiver, and later than retention allows.
+    1154,    // Retention deletes a tenant's records that wait at a fence.
+    2012,    // A node returns late, and its new records follow many that were overtaken.
+    2064,    // Only a peer can see that the receiver takes other tenants.
+    3024,    // A queue forgets a tenant just after its backlog has gone.
+    3115,    // An adopted log waits for a node that crashes.
+    3164,    // Answers get lost while a chain of logs is sent.
+    3318,    // Only adopted logs fail, and only the nodes' own ones succeed.
+    3360,    // A node returns from a partition, and a silent holder has given its log away.
+    3390,    // A late mark has records that keep step with those behind the fence.
+    6806882, // A fence for an earlier time names a node that has given its log away since.
+    6806961, // A starved node answers before it knows that it was declared dead.
 ];
 
 #[test]

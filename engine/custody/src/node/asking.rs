@@ -34,6 +34,9 @@ const SLOW_PAUSE_MS: u64 = 5_000;
 /// A holder that has lately answered is asked again after this long. Otherwise each lost answer
 /// would hold up a whole chain of logs until its timeout.
 const AGAIN_MS: u64 = 1_500;
+/// How long a node that answers may take to learn that it was declared dead. Until then it takes
+/// the targets for its own, and would leave out what it holds back of them.
+const UNAWARE_MS: u64 = 1_500;
 const NOTE_AFTER_MS: u64 = 3_000;
 /// While a holder has been silent for this long, so many peers are asked for notices, this often.
 const CATCH_UP_MS: u64 = 2_000;
@@ -155,7 +158,9 @@ impl Custody {
                 this.conclude(pair);
             }
             reply => {
-                this.deaths_ms.remove(&pair.source.node);
+                if let Some((node, _)) = this.deaths_ms.remove_entry(&pair.source.node) {
+                    (this.unaware_ms).insert(node, this.now.monotonic_ms + UNAWARE_MS);
+                }
                 this.minority.unheard.remove(&pair.source.node);
                 then(this, pair, reply)
             }
@@ -186,6 +191,10 @@ impl Custody {
     }
 
     fn ask_lacking(&mut self, pair: Pair) {
+        (self.unaware_ms).retain(|_, until_ms| self.now.monotonic_ms < *until_ms);
+        if self.unaware_ms.contains_key(&pair.source.node) {
+            return self.conclude(pair);
+        }
         let mut marks = Vec::from_iter(self.fences_of(&pair).filter_map(|one| one.mark.clone()));
         marks.dedup();
         if marks.is_empty() {

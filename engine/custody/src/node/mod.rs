@@ -130,6 +130,8 @@ pub struct Custody {
     put_off: BTreeMap<String, u64>,
     /// When the cluster has lately declared each of these nodes dead. They have not answered since.
     deaths_ms: BTreeMap<String, u64>,
+    /// Until when each of those that has answered after all may not know of its death.
+    unaware_ms: BTreeMap<String, u64>,
     minority: minority::Minority,
     skips_crash_wait: bool,
     /// When to ask peers for the notices of silent nodes. `None` while that is being done.
@@ -185,6 +187,7 @@ impl Custody {
             unreached: Vec::new(),
             put_off: BTreeMap::new(),
             deaths_ms: BTreeMap::new(),
+            unaware_ms: BTreeMap::new(),
             minority: Default::default(),
             skips_crash_wait: false,
             catch_up_ms: Some(0),
