@@ -129,7 +129,8 @@ impl Clustering {
             Runs::open(storage_path, &gossip.thread.name),
         );
         let links = Links::new(peers.clone(), network);
-        let custodian = Custodian::new(storage_path, shards.len(), peers.clone(), &runs);
+        let earlier = runs.with(|run, _| run.earlier());
+        let custodian = Custodian::new(storage_path, shards.len(), peers.clone(), earlier);
         let shared = shards.shared().clone();
         let adopted = Adopted::new(storage_path, custodian.clone(), Some(links.clone()), shared);
         Self {

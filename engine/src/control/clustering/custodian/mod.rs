@@ -9,7 +9,6 @@ pub(super) use wire::{about_log, encoded};
 use super::gossip::GossipPeers;
 use super::log_files::{AdoptedDir, FENCES_FILE};
 use super::log_move::LogMover;
-use super::runs::Runs;
 use crate::storage::{read_json, replace_file};
 use crate::task;
 use futures_util::future::join_all;
@@ -76,9 +75,8 @@ impl Custodian {
         storage_path: &Path,
         shard_count: usize,
         peers: Arc<GossipPeers>,
-        runs: &Runs,
+        earlier: Earlier,
     ) -> Self {
-        let earlier = runs.with(|run, _| run.earlier());
         let node = (peers.me.to_string(), Some(peers));
         Self::of(storage_path, shard_count, node, earlier)
     }

@@ -110,7 +110,10 @@ fn needless_and_repeated_steps_are_noticed() {
 
 #[test]
 fn retention_counts_nothing_as_lost_that_another_url_has_got() {
-    let suits = |drill: &Drill| matches!(drill.setup.entries[..], [one] if one.has_urls && !one.has_tenants && !one.is_fresh_first);
+    let suits = |drill: &Drill| match drill.setup.entries[..] {
+        [one] => one.has_urls && !one.has_tenants && !one.is_fresh_first,
+        _ => false,
+    };
     let mut drill = (1..)
         .map(|seed| Drill::unstarted(seed, false))
         .find(suits)
