@@ -1,14 +1,18 @@
 //! Searches sixteen bytes at a time and converts runs of digits to numbers.
 //!
-//! x86-64 uses SSE2, which all its processors have. Other architectures use loops.
+//! All processors of x86-64 have SSE2, and all of arm64 have NEON. Other architectures use loops.
 
-#[cfg(any(test, not(target_arch = "x86_64")))]
+#[cfg(any(test, not(any(target_arch = "x86_64", target_arch = "aarch64"))))]
 mod looped;
+#[cfg(target_arch = "aarch64")]
+mod neon;
 #[cfg(target_arch = "x86_64")]
 mod sse2;
 
-#[cfg(not(target_arch = "x86_64"))]
+#[cfg(not(any(target_arch = "x86_64", target_arch = "aarch64")))]
 pub(super) use looped::Vector;
+#[cfg(target_arch = "aarch64")]
+pub(super) use neon::Vector;
 #[cfg(target_arch = "x86_64")]
 pub(super) use sse2::Vector;
 
@@ -50,9 +54,9 @@ fn last(count: usize) -> &'static [u8; 16] {
         .expect("BUG: fewer than 16 mask bytes remain")
 }
 
-#[cfg(all(test, target_arch = "x86_64"))]
+#[cfg(test)]
 mod tests {
-    use super::{looped, sse2};
+    use super::{Vector, looped};
     use proptest::prelude::*;
 
     proptest! {
@@ -61,7 +65,7 @@ mod tests {
             bytes in any::<[u8; 16]>(), byte: u8, first: u8, last: u8,
         ) {
             let (first, last) = (first.min(last), first.max(last));
-            let (one, two) = (sse2::Vector::new(&bytes), looped::Vector::new(&bytes));
+            let (one, two) = (Vector::new(&bytes), looped::Vector::new(&bytes));
             prop_assert_eq!(one.bits(), two.bits());
             prop_assert_eq!(one.equal_to(byte).bits(), two.equal_to(byte).bits());
             prop_assert_eq!(one.equal_to(bytes[3]).bits(), two.equal_to(bytes[3]).bits());
@@ -75,7 +79,7 @@ mod tests {
         fn both_ways_read_the_number(text in "[0-9]{16}", from in 0_usize..16, to in 0_usize..16) {
             let (from, to) = (from.min(to), from.max(to));
             let bytes = text.as_bytes().first_chunk().unwrap();
-            let number = sse2::Vector::new(bytes).digits(from, to).number();
+            let number = Vector::new(bytes).digits(from, to).number();
             prop_assert_eq!(number, looped::Vector::new(bytes).digits(from, to).number());
             let kept = text[16 - to..16 - from].parse().unwrap_or(0_u64);
             prop_assert_eq!(number, kept * 10_u64.pow(from as u32));

@@ -8,7 +8,7 @@
 use std::io;
 
 /// The system calls that fail with EPERM.
-const REFUSED: [libc::c_long; 43] = [
+const REFUSED: &[libc::c_long] = &[
     libc::SYS_acct,
     libc::SYS_add_key,
     libc::SYS_bpf,
@@ -21,7 +21,9 @@ const REFUSED: [libc::c_long; 43] = [
     libc::SYS_io_uring_enter,
     libc::SYS_io_uring_register,
     libc::SYS_io_uring_setup,
+    #[cfg(target_arch = "x86_64")]
     libc::SYS_ioperm,
+    #[cfg(target_arch = "x86_64")]
     libc::SYS_iopl,
     libc::SYS_kcmp,
     libc::SYS_kexec_file_load,
@@ -42,12 +44,15 @@ const REFUSED: [libc::c_long; 43] = [
     libc::SYS_settimeofday,
     libc::SYS_swapoff,
     libc::SYS_swapon,
+    #[cfg(target_arch = "x86_64")]
     libc::SYS_sysfs,
     libc::SYS_syslog,
     libc::SYS_umount2,
     libc::SYS_unshare,
+    #[cfg(target_arch = "x86_64")]
     libc::SYS_uselib,
     libc::SYS_userfaultfd,
+    #[cfg(target_arch = "x86_64")]
     libc::SYS_ustat,
     libc::SYS_vhangup,
     libc::SYS_lookup_dcookie,
