@@ -33,7 +33,8 @@ pub(crate) async fn build_info() -> Response {
     success(&json!({
         "application": "ringscrape",
         "version": env!("CARGO_PKG_VERSION"),
-        "revision": "", "branch": "", "buildUser": "", "buildDate": "", "goVersion": "",
+        "revision": ringscrape_runtime::revision::get(),
+        "branch": "", "buildUser": "", "buildDate": "", "goVersion": "",
     }))
 }
 

@@ -113,7 +113,7 @@ impl GossipThread {
                 gossip_address,
                 http_address: http_address(place.api_address, gossip_address),
                 zone: Arc::from(options.zone.as_str()),
-                software: Arc::from(env!("CARGO_PKG_VERSION")),
+                software: Arc::from(ringscrape_runtime::revision::with_version()),
                 incarnation: number,
                 detection_ms: options.detection_time_ms,
                 seed: u64::from_le_bytes(random()?),

@@ -136,7 +136,7 @@ pub struct MemberView {
     /// The number of expensive targets whose cost the member reports to the cluster, so that the
     /// cost is considered when they are assigned to nodes.
     pub heavy_targets: u64,
-    /// The version of the program.
+    /// The version of the program, followed by `+` and its revision if that is known.
     pub software: String,
     /// The fraction of the hash ring that the member owns, 0 to 1.
     pub ring_share: f64,

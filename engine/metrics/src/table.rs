@@ -58,8 +58,8 @@ macro_rules! metrics {
 }
 
 metrics! {
-    BUILD_INFO = Gauge "ringscrape_build_info" ["version"]
-        "1, labelled with the version of the program.";
+    BUILD_INFO = Gauge "ringscrape_build_info" ["version", "revision"]
+        "1, labelled with the version of the program and its commit.";
     PROMETHEUS_BUILD_INFO = Gauge "prometheus_build_info" ["application", "version"]
         "1, labelled with ringscrape and its version. Prometheus' dashboards find instances by it.";
     READY = Gauge "prometheus_ready" []

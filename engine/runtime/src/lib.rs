@@ -4,4 +4,6 @@
 
 pub mod background;
 pub mod clock;
+#[doc(hidden)]
+pub mod revision;
 pub mod task;

@@ -51,5 +51,6 @@ fn the_printed_flags_keep_the_port_the_probes_the_reload_and_the_own_metrics() {
     setup.recorder.wait_for("ours", 1, |sample| {
         let labels = ["__name__", "job", "instance", "site"].map(|name| sample.label(name));
         labels == ["ringscrape_build_info", "edge", "box", "north"].map(Some)
+            && sample.label("revision").is_some()
     });
 }

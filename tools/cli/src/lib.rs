@@ -47,6 +47,7 @@ use std::process::ExitCode;
 /// Parses the process's arguments and runs the chosen subcommand.
 pub fn main() -> ExitCode {
     panics::print_backtraces();
+    ringscrape_runtime::revision::set(env!("RINGSCRAPE_COMMIT"));
     ringscrape_engine::internal::register_kinds();
     let filtered = flags::filter(std::env::args_os())
         .unwrap_or_else(|text| usage_error(ErrorKind::UnknownArgument, text));

@@ -23,7 +23,7 @@ pub fn unclustered(fleet: &Fleet) -> ClusterView {
             is_self: true,
             state: MemberState::Participant,
             weight: 1,
-            software: env!("CARGO_PKG_VERSION").to_owned(),
+            software: ringscrape_runtime::revision::with_version(),
             ring_share: 1.0,
             last_contact_ms: Some(fleet.now_ms),
             ..MemberView::default()

@@ -98,9 +98,10 @@ impl Reporter<'_> {
         let build = [
             ("application", "ringscrape"),
             ("version", env!("CARGO_PKG_VERSION")),
+            ("revision", ringscrape_runtime::revision::get()),
         ];
         out.sample(&BUILD_INFO, &build[1..], 1.0);
-        out.sample(&PROMETHEUS_BUILD_INFO, &build, 1.0);
+        out.sample(&PROMETHEUS_BUILD_INFO, &build[..2], 1.0);
         out.sample(&SHARDS, &[], self.shards.len() as f64);
         out.sample(&IO_INFO, &[("io", self.shards.io().as_str())], 1.0);
         out.sample(&START_TIME, &[], self.readings.started_ms as f64 / 1e3);
