@@ -1,90 +1,49 @@
-# Publishes the image, the Debian packages and the chart of a tag. This workflow has not run yet.
+# Makes the release of a tag, tries it, and uploads it as a draft. Started by hand, it uploads nothing.
 #
-# It needs the repository's variables REGISTRY (host and path) and REGISTRY_USER, and its secret
-# REGISTRY_PASSWORD.
+# The repository's variable REGISTRY must name the host of this site's own container registry.
 name: release
 on:
   push:
     tags: ['v*']
+  workflow_dispatch:
 permissions:
-  contents: read
+  contents: write
+  packages: write
 
 jobs:
-  build:
-    strategy:
-      matrix:
-        include:
-          - {architecture: amd64, runner: ubuntu-24.04}
-          - {architecture: arm64, runner: ubuntu-24.04-arm}
-    runs-on: ${{ matrix.runner }}
-    # The program needs at least the C library that it was built with.
-    container:
-      image: rust:1.95-bookworm
-      # The training of the guided build must be able to use io_uring.
-      options: --security-opt seccomp=unconfined
-    steps:
-      - uses: actions/checkout@v4
-      - name: Check that the tag names the version
-        run: grep --line-regexp --fixed-strings "version = \"${GITHUB_REF_NAME#v}\"" Cargo.toml
-      - name: Install what the guided build needs
-        run: |
-          rustup component add llvm-tools
-          apt-get update
-          apt-get install --yes --no-install-recommends \
-            libssl-dev pkg-config prometheus prometheus-node-exporter etcd-server victoria-metrics
-      - name: Build
-        run: |
-          RINGSCRAPE_COMMIT=$(printf %.8s "$GITHUB_SHA")
-          export RINGSCRAPE_COMMIT
-          cargo xtask guided
-          cargo xtask deb target/guided/ringscrape
-          cargo xtask image target/guided/ringscrape
-          mkdir built
-          cp target/debian/*.deb built/
-          cp target/image/ringscrape.tar built/ringscrape-image-${{ matrix.architecture }}.tar
-      - uses: actions/upload-artifact@v4
-        with:
-          name: ${{ matrix.architecture }}
-          path: built
-
-  publish:
-    needs: build
+  release:
     runs-on: ubuntu-24.04
-    permissions:
-      contents: write
+    container: rust:1.95-bookworm
+    defaults:
+      run:
+        shell: bash
     env:
       REGISTRY: ${{ vars.REGISTRY }}
+      RINGSCRAPE_COMMIT: ${{ github.sha }}
     steps:
       - uses: actions/checkout@v4
-      - uses: actions/download-artifact@v4
-        with: {path: built, merge-multiple: true}
-      - name: Log in
-        env:
-          NAME: ${{ vars.REGISTRY_USER }}
-          PASSWORD: ${{ secrets.REGISTRY_PASSWORD }}
-        run: |
-          echo "$PASSWORD" | docker login --username "$NAME" --password-stdin "${REGISTRY%%/*}"
-          echo "$PASSWORD" | helm registry login --username "$NAME" --password-stdin "${REGISTRY%%/*}"
-      - name: Push the image
-        run: |
-          version=${GITHUB_REF_NAME#v}
-          image=$REGISTRY/ringscrape:$version
-          for architecture in amd64 arm64; do
-            docker load --input "built/ringscrape-image-$architecture.tar"
-            docker tag "localhost/ringscrape:$version" "$image-$architecture"
-            docker push "$image-$architecture"
-          done
-          docker buildx imagetools create --tag "$image" "$image-amd64" "$image-arm64"
-      - name: Push the chart, with that image as its default
-        run: |
-          version=${GITHUB_REF_NAME#v}
-          sed -i "s|^image: .*|image: $REGISTRY/ringscrape:$version|" tools/deploy/helm/values.yaml
-          helm package tools/deploy/helm --version "$version" --app-version "$version" --destination built
-          helm push "built/ringscrape-$version.tgz" "oci://$REGISTRY/charts"
-      - name: Create the release
+      - name: Name the image
+        run: echo "IMAGE=${REGISTRY:?set this variable}/${GITHUB_REPOSITORY,,}" >> "$GITHUB_ENV"
+      - name: Check that the tag names the version
+        if: github.event_name == 'push'
+        run: grep --line-regexp --fixed-strings "version = \"${GITHUB_REF_NAME#v}\"" Cargo.toml
+      - uses: mamba-org/setup-micromamba@v2
+        with: {init-shell: none}
+      - run: apt-get update && apt-get install --yes --no-install-recommends gh prometheus qemu-user rpm skopeo
+      - run: cargo xtask dist "$IMAGE"
+      - run: tools/xtask/try-dist
+      - name: Upload
+        if: github.event_name == 'push'
         env:
           GH_TOKEN: ${{ github.token }}
+          GH_REPO: ${{ github.repository }}
         run: |
-          cd built
-          sha256sum -- * > ../SHA256SUMS
-          gh release create "$GITHUB_REF_NAME" --generate-notes ./* ../SHA256SUMS
+          version=${GITHUB_REF_NAME#v}
+          helm=target/tools/helm/bin/helm
+          skopeo login --username "$GITHUB_ACTOR" --password-stdin "$REGISTRY" <<< "$GH_TOKEN"
+          "$helm" registry login --username "$GITHUB_ACTOR" --password-stdin "$REGISTRY" <<< "$GH_TOKEN"
+          skopeo copy --all "oci-archive:target/dist/ringscrape-$version-image.tar" "docker://$IMAGE:$version"
+          "$helm" push "target/dist/ringscrape-$version.tgz" "oci://${IMAGE%/*}/charts"
+          flags=(--draft --notes-file engine/docs/release-notes.md)
+          [[ $version != *-* ]] || flags+=(--prerelease)
+          gh release create "$GITHUB_REF_NAME" "${flags[@]}" target/dist/*

@@ -2,6 +2,7 @@
 //! series without a staleness marker.
 
 mod adopted;
+mod arm64;
 mod bed;
 mod kubernetes;
 mod upgrade;

@@ -31,7 +31,5 @@ pub mod place;
 pub mod process;
 pub mod prometheus;
 pub mod recorder;
-pub mod server;
-pub mod wait;
-mod write_request;
-pub mod write_request_v2;
+
+pub use ringscrape_wire::{server, wait, write_request, write_request_v2};

@@ -354,6 +354,7 @@ pub fn decode(request: &Request) -> Result<Vec<Series>, String> {
     plain
         .map_err(|error| format!("not {encoding}: {error}"))
         .and_then(|bytes| write_request::decode(&bytes))
+        .map(|request| request.series)
 }
 
 fn fault_of(labels: &Labels) -> Option<&'static str> {

@@ -42,7 +42,9 @@ fn check_config_reports_errors_and_lint_findings() {
 #[test]
 fn the_version_names_the_commit() {
     let printed = run(&mut cli(&["--version"])).expect(0).stdout;
-    let commit = printed.strip_prefix("ringscrape 0.1.1 (").expect(&printed);
+    let commit = printed
+        .strip_prefix(concat!("ringscrape ", env!("CARGO_PKG_VERSION"), " ("))
+        .expect(&printed);
     let commit = commit.strip_suffix(")\n").expect(&printed);
     let mut git = std::process::Command::new("git");
     match git.args(["rev-parse", "--verify", "HEAD"]).output() {

@@ -2,12 +2,12 @@
 
 use super::*;
 use ringscrape_config::Config;
+use ringscrape_wire::server::{After, Server};
+use std::io::Write;
 use std::path::Path;
 use std::sync::atomic::Ordering::Relaxed;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
-use tokio::io::{AsyncReadExt, AsyncWriteExt};
-use tokio::net::TcpListener;
 use tokio::sync::mpsc;
 
 /// Longest wait for something that must happen.
@@ -217,7 +217,7 @@ async fn a_source_goes_on_through_a_reload() {
     updates.none().await;
     // While a new source does not answer, the old targets stay and new static targets are held
     // back.
-    let (silent, _port) = listener().await;
+    let (silent, _server) = serve(Arc::default(), Arc::default());
     let with_http = format!(
         "  static_configs: [{{targets: ['s:1']}}]\n  http_sd_configs: [{{url: '{silent}'}}]\n"
     );
@@ -230,31 +230,29 @@ async fn a_source_goes_on_through_a_reload() {
     );
 }
 
-async fn listener() -> (String, TcpListener) {
-    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
-    (
-        format!("http://{}/targets", listener.local_addr().unwrap()),
-        listener,
-    )
-}
-
 /// Responds to each request with the contents of `answer`, and stores the latest one in `request`.
-fn serve(listener: TcpListener, answer: Arc<Mutex<String>>, request: Arc<Mutex<String>>) {
-    tokio::spawn(async move {
-        while let Ok((mut stream, _)) = listener.accept().await {
-            let mut bytes = Vec::new();
-            let mut buffer = [0; 4096];
-            while !bytes.ends_with(b"\r\n\r\n") {
-                match stream.read(&mut buffer).await {
-                    Ok(length @ 1..) => bytes.extend_from_slice(&buffer[..length]),
-                    _ => break,
-                }
-            }
-            *request.lock().unwrap() = String::from_utf8_lossy(&bytes).to_ascii_lowercase();
-            let text = answer.lock().unwrap().clone();
-            let _ = stream.write_all(text.as_bytes()).await;
-        }
+fn serve(answer: Arc<Mutex<String>>, request: Arc<Mutex<String>>) -> (String, Server) {
+    let server = Server::start(&[[127, 0, 0, 1].into()], 0, move |sent, stream| {
+        let headers = sent
+            .headers
+            .iter()
+            .map(|(name, value)| format!("{name}: {value}\r\n"));
+        let text = format!(
+            "{} {} HTTP/1.1\r\n{}",
+            sent.method,
+            sent.target,
+            String::from_iter(headers)
+        );
+        *request.lock().unwrap() = text.to_ascii_lowercase();
+        let text = answer.lock().unwrap().clone();
+        stream.write_all(text.as_bytes())?;
+        Ok(if text.is_empty() {
+            After::KeepAlive
+        } else {
+            After::Close
+        })
     });
+    (format!("http://{}/targets", server.address()), server)
 }
 
 fn response(status: &str, content_type: &str, body: &str) -> String {
@@ -267,11 +265,10 @@ fn response(status: &str, content_type: &str, body: &str) -> String {
 
 #[tokio::test]
 async fn services_are_asked_and_bad_answers_keep_the_targets() {
-    let (url, listener) = listener().await;
     let first = response("200 OK", "application/json", r#"[{"targets": ["a:1"]}]"#);
     let answer = Arc::new(Mutex::new(first));
     let request = Arc::new(Mutex::new(String::new()));
-    serve(listener, answer.clone(), request.clone());
+    let (url, _server) = serve(answer.clone(), request.clone());
     let with_password = url.replace("http://", "http://user:secret@");
     let (discovery, mut updates) = start(&config(&format!(
         "scrape_configs:\n- job_name: a\n  http_sd_configs:\n  - url: {with_password}\n    \

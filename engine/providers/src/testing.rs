@@ -6,8 +6,9 @@ use ringscrape_discovery::prelude::lock;
 pub use ringscrape_discovery::prelude::{Labels, Value, json};
 use ringscrape_discovery::{Discovery, JobUpdate, SourceStatus, register};
 use ringscrape_runtime::background::Background;
-use std::io::{BufRead, BufReader, Read, Write};
-use std::net::{TcpListener, TcpStream};
+use ringscrape_wire::server::{self, After, Request};
+use std::io::{self, Write};
+use std::net::{Ipv4Addr, TcpStream};
 use std::path::Path;
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
@@ -112,35 +113,31 @@ fn fits(pattern: &str, request: &str) -> bool {
 impl Server {
     /// Starts a server that responds with 404 until routes are added.
     pub fn start() -> Self {
-        let listener = TcpListener::bind("127.0.0.1:0").unwrap();
-        let server = Self {
-            address: listener.local_addr().unwrap().to_string(),
-            ..Self::default()
-        };
-        let serving = server.clone();
-        std::thread::spawn(move || {
-            for stream in listener.incoming().flatten() {
-                let serving = serving.clone();
-                std::thread::spawn(move || serving.answer(&stream));
-            }
-        });
-        server
+        let own = Self::default();
+        let shared = own.clone();
+        let running =
+            server::Server::start(&[Ipv4Addr::LOCALHOST.into()], 0, move |sent, stream| {
+                let address = sent.local.to_string();
+                Self {
+                    address,
+                    ..shared.clone()
+                }
+                .answer(sent, stream)
+            });
+        let address = Box::leak(Box::new(running)).address().to_string();
+        Self { address, ..own }
     }
 
-    fn answer(&self, mut stream: &TcpStream) -> Option<()> {
-        let mut reader = BufReader::new(stream);
-        let mut lines = reader.by_ref().lines().map_while(Result::ok);
-        let mut request = decoded(&lines.next()?.rsplit_once(' ')?.0.replace('+', " ")) + "\n";
-        let mut body = Vec::new();
-        for line in lines.take_while(|line| !line.is_empty()) {
-            let (name, value) = line.split_once(": ")?;
-            if name.eq_ignore_ascii_case("content-length") {
-                body.resize(value.parse().ok()?, 0);
-            }
-            request += &format!("{}: {value}\n", name.to_lowercase());
+    fn answer(&self, sent: &Request, stream: &mut TcpStream) -> io::Result<After> {
+        let mut request = format!(
+            "{} {}\n",
+            sent.method,
+            decoded(&sent.target.replace('+', " "))
+        );
+        for (name, value) in &sent.headers {
+            request += &format!("{name}: {value}\n");
         }
-        reader.read_exact(&mut body).ok()?;
-        request += &format!("\n{}", String::from_utf8_lossy(&body));
+        request += &format!("\n{}", String::from_utf8_lossy(&sent.body));
         let route = lock(&self.routes)
             .iter()
             .rfind(|route| fits(&route.0, &request))
@@ -148,14 +145,13 @@ impl Server {
         lock(&self.requests).push(request);
         let reply = route.map_or(Reply::text("no route").status(404), |route| route.1);
         let Some(status) = reply.status else {
-            return reader.read_to_end(&mut body).ok().map(drop);
+            return Ok(After::KeepAlive);
         };
         let (headers, body) = (self.fill(&reply.headers), self.fill(&reply.body));
         let length = body.len() + reply.missing_bytes;
         let head = format!("HTTP/1.1 {status} \r\nConnection: close\r\nContent-Length: {length}");
-        stream
-            .write_all(format!("{head}\r\n{headers}\r\n{body}").as_bytes())
-            .ok()
+        stream.write_all(format!("{head}\r\n{headers}\r\n{body}").as_bytes())?;
+        Ok(After::Close)
     }
 
     /// Replaces `$URL` and `$ADDRESS` in `text` with this server's URL and address.

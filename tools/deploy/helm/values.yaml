@@ -1,6 +1,6 @@
 # values.schema.json refuses values that are not listed here.
 
-# Required: the image that `cargo xtask image` builds, in a registry that your nodes reach.
+# The image, in a registry that your nodes reach. Only the packaged chart of a release has a default.
 # Give a text such as REGISTRY/ringscrape:TAG, or these keys. The default tag is the chart's version.
 # image: {repository: REGISTRY/ringscrape, tag: "", registry: "", digest: "", pullPolicy: ""}
 imagePullPolicy: ""

@@ -29,7 +29,11 @@ const TARGETS: &[&str] = &[
     "compressor",
     "certificates",
 ];
-const PLATFORM: &str = "x86_64-unknown-linux-gnu";
+const PLATFORM: &str = if cfg!(target_arch = "aarch64") {
+    "aarch64-unknown-linux-gnu"
+} else {
+    "x86_64-unknown-linux-gnu"
+};
 const FLAGS: &str = "-Zsanitizer=address -Cpasses=sancov-module \
     -Cllvm-args=-sanitizer-coverage-level=4 \
     -Cllvm-args=-sanitizer-coverage-inline-8bit-counters \

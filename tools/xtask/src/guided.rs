@@ -9,7 +9,7 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use crate::report::Report;
-use crate::run;
+use crate::run::{self, checked};
 
 /// The arguments that all loads of the training have in common.
 const TRAINING: &str = "--agent ringscrape --scrape-interval 1s";
@@ -166,13 +166,6 @@ fn llvm_major(version: &str) -> Option<u32> {
     let (_, rest) = version.split_once("LLVM version")?;
     let (major, _) = rest.trim_start_matches([':', ' ']).split_once('.')?;
     major.parse().ok()
-}
-
-fn checked(command: &mut Command) -> Result<(), String> {
-    match run::shown(command).pop() {
-        Some(complaint) => Err(format!("{}: {complaint}", run::text_of(command))),
-        None => Ok(()),
-    }
 }
 
 fn about(path: &Path, error: &std::io::Error) -> String {

@@ -5,13 +5,11 @@
 mod bounded;
 mod cost;
 mod counts;
-mod deb;
 mod deny;
+mod dist;
 mod fuzz;
 mod guided;
-mod image;
 mod instructions;
-mod licences;
 mod packages;
 mod public_items;
 mod released;
@@ -37,6 +35,9 @@ Commands:
                    check format, tidy, licences and clippy, and run the tests. --quick skips the
                    tests that start whole processes; --deep adds long simulations, fuzzing,
                    instruction counts, advisories, the public items, and more random cases
+  test --deep PART...
+                   run only these parts: suites, epoll, heavy, simulations, instructions,
+                   public-items, fuzz
   tidy             check the rules of this repository that no other tool checks
   deny             check the licences and security advisories of dependencies, with cargo-deny
   public-items     compare the crates' public items with the last release, with cargo-semver-checks,
@@ -49,6 +50,8 @@ Commands:
   packages         install the Debian packages that the tests use
   licences FILE    write the licence texts of the program's dependencies to a file
   guided           build the program with profile-guided optimisation, under target/guided
+  dist [IMAGE]     make a release for amd64 and arm64, under target/dist. IMAGE is the repository
+                   from which its chart takes the image
   deb [PROGRAM]    build a Debian package of the program (or of this build), under target/debian
   image [PROGRAM]  build a container image of the program (or of this build), under target/image
 ";
@@ -61,6 +64,14 @@ fn main() -> ExitCode {
     match words.as_slice() {
         ["test"] => test::run(&root, test::Extent::Usual, &mut report),
         ["test", "--deep"] => test::run(&root, test::Extent::Deep, &mut report),
+        ["test", "--deep", names @ ..] => match names
+            .iter()
+            .map(|name| test::part(name))
+            .collect::<Option<Vec<_>>>()
+        {
+            Some(parts) => parts.iter().for_each(|part| part(&root, &mut report)),
+            None => return usage(),
+        },
         ["test", "--quick"] => test::run(&root, test::Extent::Quick, &mut report),
         ["tidy"] => tidy::run(&root, &mut report),
         ["deny"] => {
@@ -69,17 +80,25 @@ fn main() -> ExitCode {
         }
         ["public-items"] => public_items::run(&root, &mut report),
         ["licences", file] => {
-            let written = licences::write(&root, Path::new(file));
+            let written = dist::licences::write(&root, Path::new(file));
             report.step("licence texts", written.err().as_slice());
         }
         ["instructions"] => instructions::run(&root, Purpose::Compare, &mut report),
         ["instructions", "--update"] => instructions::run(&root, Purpose::Update, &mut report),
         ["cost"] => cost::write(&root, &mut report),
-        ["deb"] => deb::run(&root, &mut report),
-        ["deb", program] => deb::run_with(&root, Path::new(program), &mut report),
+        ["dist", image @ ..] if image.len() < 2 => {
+            let made = dist::release(&root, image.first().unwrap_or(&dist::LOCAL_IMAGE));
+            report.step("release", made.err().as_slice());
+        }
+        ["deb", program @ ..] if program.len() < 2 => {
+            let made = dist::local_deb(&root, program.first().copied());
+            report.step("package", made.err().as_slice());
+        }
+        ["image", program @ ..] if program.len() < 2 => {
+            let made = dist::local_image(&root, program.first().copied());
+            report.step("image", made.err().as_slice());
+        }
         ["guided"] => guided::run(&root, &mut report),
-        ["image"] => image::run(&root, &mut report),
-        ["image", program] => image::run_with(&root, Path::new(program), &mut report),
         ["packages"] => packages::run(&mut report),
         ["fuzz"] => fuzz::run(&root, fuzz::SECONDS, &mut report),
         ["fuzz", seconds] => match seconds.parse() {

@@ -110,9 +110,17 @@ pub(crate) fn install_servers(folder: &Path, report: &mut Report) {
 
 /// Puts Prometheus 3 and a current vmagent into `folder`, unless it exists.
 pub(crate) fn fetch_peers(root: &Path, folder: &Path, report: &mut Report) {
-    let mut fetch = Command::new(root.join("tools/xtask/fetch-peers"));
-    if !folder.exists()
-        && let Some(complaint) = run::shown(fetch.arg(folder)).first()
+    let mut fetch = run::script(root, "fetch-debian");
+    let architecture = if cfg!(target_arch = "aarch64") {
+        "arm64"
+    } else {
+        "amd64"
+    };
+    fetch
+        .arg(folder)
+        .args(["unstable", architecture, "prometheus", "victoria-metrics"]);
+    if !folder.join("usr").exists()
+        && let Some(complaint) = run::shown(&mut fetch).first()
     {
         report.skip("fetching Prometheus 3 and vmagent", complaint);
     }

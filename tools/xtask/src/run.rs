@@ -1,5 +1,6 @@
 //! Helpers for running external commands and managing their processes.
 
+use std::ffi::OsString;
 use std::io::{self, Write};
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -12,8 +13,30 @@ pub(crate) fn say(line: &str) {
 
 /// Builds a cargo command that runs in `root`, using the cargo binary that started xtask.
 pub(crate) fn cargo(root: &Path, arguments: &[&str]) -> Command {
-    let mut command = Command::new(std::env::var_os("CARGO").unwrap_or_else(|| "cargo".into()));
-    command.current_dir(root).args(arguments);
+    let mut command = as_by_hand(
+        root,
+        std::env::var_os("CARGO").unwrap_or_else(|| "cargo".into()),
+    );
+    command.args(arguments);
+    command
+}
+
+/// Builds a command for one of the scripts in `tools/xtask`.
+pub(crate) fn script(root: &Path, name: &str) -> Command {
+    as_by_hand(root, root.join("tools/xtask").join(name).into())
+}
+
+/// Leaves out the variables that describe xtask's own package. Some build scripts watch them, so
+/// cargo would build again what it has built by hand.
+fn as_by_hand(root: &Path, program: OsString) -> Command {
+    let mut command = Command::new(program);
+    for (name, _) in std::env::vars_os() {
+        let text = name.to_string_lossy();
+        if text.starts_with("CARGO_PKG_") || text.starts_with("CARGO_MANIFEST_") {
+            command.env_remove(&name);
+        }
+    }
+    command.current_dir(root);
     command
 }
 
@@ -125,6 +148,14 @@ pub(crate) fn shown(command: &mut Command) -> Vec<String> {
         Ok(status) if status.success() => Vec::new(),
         Ok(status) => vec![format!("ended with {status}")],
         Err(error) => vec![format!("cannot start: {error}")],
+    }
+}
+
+/// Like `shown`, for a step that later ones need.
+pub(crate) fn checked(command: &mut Command) -> Result<(), String> {
+    match shown(command).pop() {
+        Some(complaint) => Err(format!("{}: {complaint}", text_of(command))),
+        None => Ok(()),
     }
 }
 

@@ -146,7 +146,8 @@ impl Suite {
             command.env("RUSTC_BOOTSTRAP", "1");
             command.args(["-Zunstable-options", "--report-time", "--show-output"]);
             if environment.includes_ignored {
-                command.arg("--include-ignored");
+                // `try-dist` runs the tests of arm64, because they need a release.
+                command.args(["--include-ignored", "--skip=arm64::"]);
                 command.args(HEAVY.map(|name| format!("--skip={name}")));
             }
         }

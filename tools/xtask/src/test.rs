@@ -10,10 +10,11 @@ use std::sync::mpsc::{self, Sender};
 use std::thread;
 use std::time::Duration;
 
+use crate::dist::{image, program::Program};
 use crate::instructions::{self, Purpose};
 use crate::report::Report;
 use crate::suites::{self, Built, Environment, Group, Suite};
-use crate::{deny, fuzz, image, packages, public_items, released, run, simulations, tidy};
+use crate::{deny, fuzz, packages, public_items, released, run, simulations, tidy};
 
 /// The cargo profile of all builds and tests. Using only one means that nothing is built twice.
 const PROFILE: &str = "checked";
@@ -64,10 +65,6 @@ pub(crate) fn run(root: &Path, extent: Extent, report: &mut Report) {
     report.timed("packages", |report| {
         packages::run(report);
         components(report);
-        if extent == Extent::Deep {
-            packages::install_servers(&servers(root), report);
-            packages::fetch_peers(root, &peers(root), report);
-        }
     });
     report.timed("format, tidy, licences", |report| {
         let mut format = run::cargo(root, &["fmt", "--all", "--check"]);
@@ -79,9 +76,7 @@ pub(crate) fn run(root: &Path, extent: Extent, report: &mut Report) {
         }
     });
     if extent == Extent::Deep {
-        report.timed("releases", |report| {
-            report.step("releases", &Vec::from_iter(released::build(root).err()));
-        });
+        prepare_deep(root, report);
     }
     tests(root, extent, report);
     if extent == Extent::Deep {
@@ -90,6 +85,62 @@ pub(crate) fn run(root: &Path, extent: Extent, report: &mut Report) {
     } else if report.ignored > 0 {
         report.note(&format!("{} more tests run with --deep", report.ignored));
     }
+}
+
+/// The part of `--deep` with this name. A whole run has several at a time.
+pub(crate) fn part(name: &str) -> Option<fn(&Path, &mut Report)> {
+    Some(match name {
+        "suites" => |root, report| {
+            prepare_deep(root, report);
+            let environment = environment(root, Extent::Deep);
+            let suites = build(root, report).unwrap_or_default();
+            report.merge(suites::one_after_another(suites, &environment));
+        },
+        "epoll" => |root, report| {
+            if build(root, report).is_some() {
+                over_epoll(root, DEEP_TIME_LIMIT, report);
+            }
+        },
+        "heavy" => |root, report| {
+            prepare_deep(root, report);
+            if build(root, report).is_some() {
+                heavy(root, report);
+            }
+        },
+        "simulations" => |root, report| {
+            if build(root, report).is_some() {
+                simulations::run(root, &programs(root), DEEP_TIME_LIMIT, report);
+            }
+        },
+        "instructions" => |root, report| instructions::run(root, Purpose::Compare, report),
+        "public-items" => public_items::run,
+        "fuzz" => |root, report| fuzz::run(root, fuzz::SECONDS, report),
+        _ => return None,
+    })
+}
+
+/// Gets the servers and the programs that the tests marked `#[ignore]` need.
+fn prepare_deep(root: &Path, report: &mut Report) {
+    report.timed("servers", |report| {
+        packages::install_servers(&servers(root), report);
+        packages::fetch_peers(root, &peers(root), report);
+    });
+    report.timed("releases", |report| {
+        report.step("releases", &Vec::from_iter(released::build(root).err()));
+    });
+}
+
+/// Builds everything, and returns the suites unless that fails.
+fn build(root: &Path, report: &mut Report) -> Option<Vec<Suite>> {
+    packages::run(report);
+    let mut all = Vec::new();
+    let complaints = suites::build(&mut cargo(root, &ALL), |built, _| {
+        if let Built::Tests(suite) = built {
+            all.push(suite);
+        }
+    });
+    report.step("build", &complaints);
+    complaints.is_empty().then_some(all)
 }
 
 /// Builds and runs all tests, each suite as soon as it is built.
@@ -167,7 +218,8 @@ fn heavy(root: &Path, report: &mut Report) {
     command.arg("--show-output").args(suites::HEAVY);
     command.envs(environment(root, Extent::Deep).variables);
     let folder = programs(root).join("image");
-    match image::pack(root, &programs(root).join(PROGRAM), &folder) {
+    let program = Program::read(&programs(root).join(PROGRAM));
+    match program.and_then(|program| image::pack(root, &[program], &folder)) {
         Ok(image) => _ = command.env("RINGSCRAPE_TEST_IMAGE", image.archive),
         Err(error) => report.step("image", &[error]),
     }
@@ -255,7 +307,7 @@ fn environment(root: &Path, extent: Extent) -> Environment {
         all.push(("PATH", path));
         all.push(("RINGSCRAPE_TEST_RELEASES", released::programs(root).into()));
         for (name, program) in PEERS.iter().filter(is_unset) {
-            let program = peers(root).join(program);
+            let program = peers(root).join("usr/bin").join(program);
             all.extend(program.exists().then(|| (*name, program.into())));
         }
     }

@@ -63,11 +63,13 @@ that is rendered without a cluster, where even a list comes back as nothing.
 {{- end }}
 
 {{- define "ringscrape.image" -}}
-{{- $image := required "name your image: --set image.repository=REGISTRY/ringscrape" .Values.image }}
+{{- $image := .Values.image | default dict }}
 {{- if kindIs "string" $image }}{{ $image }}
 {{- else }}
 {{- with $image.registry }}{{ . }}/{{ end }}
-{{- $image.repository }}:{{ $image.tag | default .Chart.AppVersion }}
+{{- /* The chart of a release names its image in an annotation. */}}
+{{- $repository := $image.repository | default .Chart.Annotations.image }}
+{{- required "name your image: --set image.repository=REGISTRY/ringscrape" $repository }}:{{ $image.tag | default .Chart.AppVersion }}
 {{- with $image.digest }}@{{ . }}{{ end }}
 {{- end }}
 {{- end }}

@@ -6,6 +6,7 @@ use serde_json::Value;
 /// build dependencies). Before adding a dependency, consider moving the item you need to `base`.
 const MAY_USE: &[(&str, &str)] = &[
     ("base", ""),
+    ("wire", ""),
     ("wal", "base"),
     ("cluster", "base"),
     ("model", ""),
@@ -14,8 +15,11 @@ const MAY_USE: &[(&str, &str)] = &[
     ("client", "model runtime dns"),
     ("config", "base model"),
     ("target", "cluster model config"),
-    ("discovery", "base model runtime client config target"),
-    ("providers", "model runtime dns client config discovery"),
+    ("discovery", "base model runtime client config target wire"),
+    (
+        "providers",
+        "model runtime dns client config discovery wire",
+    ),
     ("kubernetes", "model runtime config target discovery"),
     ("gossip", "cluster runtime dns"),
     ("assignment", "cluster"),
@@ -23,7 +27,7 @@ const MAY_USE: &[(&str, &str)] = &[
     ("fetch", "model client exposition"),
     ("scrape", "base wal model exposition"),
     ("aggregation", "wal model config exposition"),
-    ("remote-write", "base wal model client exposition"),
+    ("remote-write", "base wal model client exposition wire"),
     (
         "shard",
         "wal cluster model runtime dns client config target assignment exposition fetch scrape \
@@ -54,7 +58,7 @@ const MAY_USE: &[(&str, &str)] = &[
          runtime engine load",
     ),
     ("micro", "base wal cluster engine"),
-    ("tests", "wal cluster"),
+    ("tests", "wal cluster wire"),
     (
         "simulator",
         "base wal cluster model config assignment aggregation remote-write shard custody load",

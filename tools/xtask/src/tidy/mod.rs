@@ -5,11 +5,12 @@ mod layers;
 mod lines;
 mod pure;
 mod root;
+mod version;
 
 use std::path::{Path, PathBuf};
 
 use crate::report::Report;
-use crate::{cost, run};
+use crate::{cost, released, run};
 
 /// A text file of the repository.
 #[derive(Debug)]
@@ -37,6 +38,11 @@ pub(crate) fn run(root: &Path, report: &mut Report) {
     }
     complaints.extend(pure::check(&files));
     complaints.extend(circles::check(&files));
+    complaints.extend(version::check(
+        env!("CARGO_PKG_VERSION"),
+        released::commits(),
+        &files,
+    ));
     complaints.extend(cost::stale(root));
     match run::metadata(root, &["--no-deps"]) {
         Ok(metadata) => complaints.extend(layers::check(&metadata)),

@@ -4,7 +4,7 @@
 //! specification.
 //! Source: `prompb/io/prometheus/write/v2/types.proto` of Prometheus.
 
-use crate::write_request::{Fields, Histogram, Value, decode_histogram};
+use crate::write_request::{Fields, Histogram, Value, decode_histogram, without_timestamps};
 
 /// A decoded `io.prometheus.write.v2.Request`.
 #[derive(Debug, Clone, PartialEq, Default)]
@@ -24,6 +24,8 @@ pub struct Series {
     pub samples: Vec<(u64, i64, i64)>,
     /// Native histograms.
     pub histograms: Vec<Histogram>,
+    /// The same as their bytes without timestamps, and the timestamp.
+    pub encoded_histograms: Vec<(Vec<u8>, i64)>,
     /// Exemplars.
     pub exemplars: Vec<Exemplar>,
     /// The metric type, and the symbol indexes of help and unit.
@@ -53,11 +55,16 @@ impl Request {
 
     /// The labels of a series.
     pub fn labels(&self, series: &Series) -> Vec<(String, String)> {
+        self.resolve(&series.labels_refs)
+    }
+
+    /// The labels to which `refs` refer.
+    pub fn resolve(&self, refs: &[u64]) -> Vec<(String, String)> {
         let pair = |pair: &[u64]| {
             let symbol = |at: usize| pair.get(at).map_or("", |place| self.symbol(*place));
             (symbol(0).to_owned(), symbol(1).to_owned())
         };
-        series.labels_refs.chunks(2).map(pair).collect()
+        refs.chunks(2).map(pair).collect()
     }
 
     /// Counts the symbol references that are out of range.
@@ -101,7 +108,10 @@ fn decode_series(bytes: &[u8]) -> Result<Series, String> {
         match field? {
             (1, refs) => put_refs(&mut series.labels_refs, refs)?,
             (2, Value::Bytes(sample)) => series.samples.push(decode_sample(sample)?),
-            (3, Value::Bytes(one)) => series.histograms.push(decode_histogram(one)?),
+            (3, Value::Bytes(one)) => {
+                series.histograms.push(decode_histogram(one)?);
+                series.encoded_histograms.push(without_timestamps(one)?);
+            }
             (4, Value::Bytes(exemplar)) => series.exemplars.push(decode_exemplar(exemplar)?),
             (5, Value::Bytes(metadata)) => series.metadata = Some(decode_metadata(metadata)?),
             (number, _) => return Err(format!("unexpected field {number} in a series")),

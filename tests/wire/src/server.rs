@@ -5,7 +5,6 @@
 use std::collections::HashMap;
 use std::io::{self, BufRead, BufReader, Read, Write};
 use std::net::{IpAddr, Shutdown, SocketAddr, TcpListener, TcpStream};
-use std::os::fd::AsRawFd;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
 use std::thread::JoinHandle;
@@ -153,9 +152,8 @@ impl Server {
     pub fn stop(&mut self) {
         self.shared.stopped.store(true, Ordering::SeqCst);
         for listener in self.listeners.drain(..) {
-            // SAFETY: the descriptor is open as long as `listener` lives; shutting a listening
-            // socket down wakes the thread that waits in accept.
-            unsafe { libc::shutdown(listener.as_raw_fd(), libc::SHUT_RDWR) };
+            // This wakes the thread that waits in accept.
+            let _ = socket2::SockRef::from(&listener).shutdown(Shutdown::Both);
         }
         // Wait for the accepting threads first, so that a connection accepted just now is closed
         // too.
@@ -192,7 +190,8 @@ pub fn answer(
     Ok(After::KeepAlive)
 }
 
-pub(crate) fn response_head(status: u16, headers: &[(&str, &str)]) -> String {
+/// The status line and the header fields of a response.
+pub fn response_head(status: u16, headers: &[(&str, &str)]) -> String {
     let mut head = format!("HTTP/1.1 {status} {}\r\n", reason(status));
     for (name, value) in headers {
         head += &format!("{name}: {value}\r\n");

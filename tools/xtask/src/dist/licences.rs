@@ -1,10 +1,10 @@
-//! Collects the licence texts of the program's dependencies, to ship in packages and images.
+//! Lists the program's dependencies, with their licence texts or as a bill of materials.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Write;
 use std::path::{Path, PathBuf};
 
-use serde_json::Value;
+use serde_json::{Value, json};
 
 use crate::run;
 
@@ -12,6 +12,8 @@ const INTRODUCTION: &str = "\
 ringscrape contains the Rust standard library (MIT OR Apache-2.0) and the crates below, all
 unchanged. The source of each is on crates.io under the name and version given.
 ";
+/// This crate is only used by a build script, but a release links the C library in it.
+const OPENSSL: &str = "openssl-src";
 /// Prefixes of licence file names, matched case-insensitively.
 const NAMES: [&str; 6] = [
     "license",
@@ -63,19 +65,42 @@ pub(crate) fn write(root: &Path, file: &Path) -> Result<(), String> {
     std::fs::write(file, page).map_err(|error| format!("cannot write {}: {error}", file.display()))
 }
 
+/// The same crates in CycloneDX's format. The versions of some also name their C library's.
+pub(super) fn bill_of_materials(root: &Path) -> Result<Value, String> {
+    let component = |package: Value| {
+        let [name, version, licence] = ["name", "version", "license"]
+            .map(|key| package[key].as_str().unwrap_or("NOASSERTION"));
+        json!({
+            "type": "library",
+            "name": name,
+            "version": version,
+            "purl": format!("pkg:cargo/{name}@{}", version.replace('+', "%2B")),
+            "licenses": [{"expression": licence.replace('/', " OR ")}],
+        })
+    };
+    let own = json!({"type": "application", "name": "ringscrape", "version": super::VERSION});
+    Ok(json!({
+        "bomFormat": "CycloneDX",
+        "specVersion": "1.5",
+        "version": 1,
+        "metadata": {"component": own},
+        "components": Value::from_iter(linked_crates(root)?.into_values().map(component)),
+    }))
+}
+
 /// The metadata of the third-party crates that the program links, by name and version.
 fn linked_crates(root: &Path) -> Result<BTreeMap<String, Value>, String> {
     let mut tree = run::cargo(root, &["tree", "--locked", "--package=ringscrape"]);
     let tree = run::output(tree.args(["--edges=normal,no-proc-macro", "--prefix=none"]))?;
     let linked: BTreeSet<&str> = tree.lines().collect();
-    let metadata = run::metadata(root, &["--locked"])?;
+    let metadata = run::metadata(root, &["--locked", "--all-features"])?;
     let packages = metadata["packages"].as_array().into_iter().flatten();
     let named = packages.filter_map(|package| {
         let (name, version) = (package["name"].as_str()?, package["version"].as_str()?);
         // `linked` holds the lines of `cargo tree`. Those of this repository's own crates also
         // contain a path, so they never equal `name`, and those crates are left out.
-        let name = format!("{name} v{version}");
-        linked.contains(&*name).then(|| (name, package.clone()))
+        let (is_openssl, name) = (name == OPENSSL, format!("{name} v{version}"));
+        (is_openssl || linked.contains(&*name)).then(|| (name, package.clone()))
     });
     Ok(named.collect())
 }
@@ -110,6 +135,7 @@ mod tests {
         for part in [
             "\nfoca v",
             "Mozilla Public License",
+            ": openssl/LICENSE.txt\n",
             ": zstd/LICENSE\n",
             ": libdeflate/COPYING\n",
         ] {

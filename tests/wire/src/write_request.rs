@@ -9,8 +9,41 @@ use std::collections::BTreeMap;
 /// Label names and values, in the order in which they were sent.
 pub type Labels = Vec<(String, String)>;
 
+/// A decoded `prometheus.WriteRequest`.
+#[derive(Debug, Default)]
+pub struct Request {
+    /// All series, in order.
+    pub series: Vec<Series>,
+    /// One entry for each family.
+    pub metadata: Vec<Metadata>,
+}
+
+/// What is said about a family.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Default)]
+pub struct Metadata {
+    /// The number of its type.
+    pub kind: u64,
+    /// Its name.
+    pub name: String,
+    /// Its description.
+    pub help: String,
+    /// Its unit.
+    pub unit: String,
+}
+
+/// One exemplar.
+#[derive(Debug, Clone, PartialEq, Default)]
+pub struct Exemplar {
+    /// Its own labels.
+    pub labels: Labels,
+    /// Its value.
+    pub value: f64,
+    /// Milliseconds since the epoch.
+    pub timestamp_ms: i64,
+}
+
 /// One series of a request.
-#[derive(Debug, PartialEq)]
+#[derive(Debug, PartialEq, Default)]
 pub struct Series {
     /// The labels, including `__name__`.
     pub labels: Labels,
@@ -18,6 +51,10 @@ pub struct Series {
     pub samples: Vec<(u64, i64)>,
     /// Native histograms.
     pub histograms: Vec<Histogram>,
+    /// The same as their bytes without timestamps, and the timestamp.
+    pub encoded_histograms: Vec<(Vec<u8>, i64)>,
+    /// Exemplars.
+    pub exemplars: Vec<Exemplar>,
 }
 
 /// A native histogram without its timestamp. Fields whose value is 0 are omitted.
@@ -39,12 +76,12 @@ pub struct Histogram {
 ///
 /// # Errors
 /// If the protobuf is malformed or has an unexpected field.
-pub(crate) fn decode(bytes: &[u8]) -> Result<Vec<Series>, String> {
-    let mut all = Vec::new();
+pub fn decode(bytes: &[u8]) -> Result<Request, String> {
+    let mut all = Request::default();
     for field in Fields(bytes) {
         match field? {
-            (1, Value::Bytes(series)) => all.push(decode_series(series)?),
-            (3, Value::Bytes(_)) => {}
+            (1, Value::Bytes(series)) => all.series.push(decode_series(series)?),
+            (3, Value::Bytes(one)) => all.metadata.push(decode_metadata(one)?),
             (number, _) => return Err(format!("unexpected field {number} in the request")),
         }
     }
@@ -52,21 +89,61 @@ pub(crate) fn decode(bytes: &[u8]) -> Result<Vec<Series>, String> {
 }
 
 fn decode_series(bytes: &[u8]) -> Result<Series, String> {
-    let mut series = Series {
-        labels: Vec::new(),
-        samples: Vec::new(),
-        histograms: Vec::new(),
-    };
+    let mut series = Series::default();
     for field in Fields(bytes) {
         match field? {
             (1, Value::Bytes(label)) => series.labels.push(decode_label(label)?),
             (2, Value::Bytes(sample)) => series.samples.push(decode_sample(sample)?),
-            (3, Value::Bytes(_)) => {}
-            (4, Value::Bytes(one)) => series.histograms.push(decode_histogram(one)?),
+            (3, Value::Bytes(one)) => series.exemplars.push(decode_exemplar(one)?),
+            (4, Value::Bytes(one)) => {
+                series.histograms.push(decode_histogram(one)?);
+                series.encoded_histograms.push(without_timestamps(one)?);
+            }
             (number, _) => return Err(format!("unexpected field {number} in a series")),
         }
     }
     Ok(series)
+}
+
+fn decode_metadata(bytes: &[u8]) -> Result<Metadata, String> {
+    let mut metadata = Metadata::default();
+    let text = |bytes: &[u8]| String::from_utf8(bytes.into()).map_err(|error| error.to_string());
+    for field in Fields(bytes) {
+        match field? {
+            (1, Value::Varint(kind)) => metadata.kind = kind,
+            (2, Value::Bytes(name)) => metadata.name = text(name)?,
+            (4, Value::Bytes(help)) => metadata.help = text(help)?,
+            (5, Value::Bytes(unit)) => metadata.unit = text(unit)?,
+            (number, _) => return Err(format!("unexpected field {number} in metadata")),
+        }
+    }
+    Ok(metadata)
+}
+
+fn decode_exemplar(bytes: &[u8]) -> Result<Exemplar, String> {
+    let mut exemplar = Exemplar::default();
+    for field in Fields(bytes) {
+        match field? {
+            (1, Value::Bytes(label)) => exemplar.labels.push(decode_label(label)?),
+            (2, Value::Fixed64(bits)) => exemplar.value = f64::from_bits(bits),
+            (3, Value::Varint(time)) => exemplar.timestamp_ms = time.cast_signed(),
+            (number, _) => return Err(format!("unexpected field {number} in an exemplar")),
+        }
+    }
+    Ok(exemplar)
+}
+
+/// A histogram's other fields as they are, and its timestamp.
+pub(crate) fn without_timestamps(bytes: &[u8]) -> Result<(Vec<u8>, i64), String> {
+    let (mut fields, mut kept, mut timestamp_ms) = (Fields(bytes), Vec::new(), 0);
+    while let (before, Some(field)) = (fields.0, fields.next()) {
+        match field? {
+            (15, Value::Varint(time)) => timestamp_ms = time.cast_signed(),
+            (17, _) => {}
+            _ => kept.extend(&before[..before.len() - fields.0.len()]),
+        }
+    }
+    Ok((kept, timestamp_ms))
 }
 
 fn decode_label(bytes: &[u8]) -> Result<(String, String), String> {
@@ -213,14 +290,15 @@ mod tests {
     fn a_series_by_hand() {
         let labels = vec![("__name__".into(), "a".into()), ("b".into(), "c".into())];
         let samples = vec![(1.5f64.to_bits(), 1000)];
-        // The trailing `1a 00` inside the series is an empty exemplar, which is skipped.
-        let histograms = Vec::new();
+        // The trailing `1a 00` inside the series is an empty exemplar.
+        let exemplars = vec![Exemplar::default()];
         let series = Series {
             labels,
             samples,
-            histograms,
+            exemplars,
+            ..Series::default()
         };
-        assert_eq!(decode(BYTES).unwrap(), [series]);
+        assert_eq!(decode(BYTES).unwrap().series, [series]);
     }
 
     #[test]
