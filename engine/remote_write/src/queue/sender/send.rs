@@ -292,9 +292,8 @@ impl Sender {
             if let Some(payload) =
                 parts[0].take_if(|one| batch.attempt == 0 && refusals.concern(one))
             {
-                let is_clear =
-                    |one: &Series| !refusals.is_suspect(one) && !flow.culprits.explain(&[*one]);
-                let are_clear = Vec::from_iter(payload.list().iter().map(is_clear));
+                let are_clear =
+                    Vec::from_iter(payload.list().iter().map(|one| !refusals.is_suspect(one)));
                 batch.is_uneven |= are_clear.contains(&false) && payload.has_a_target_twice();
                 let [clear, mut suspects] = payload.divide(compressor, &are_clear);
                 // Their refusal is expected, and no reason to try another form.
