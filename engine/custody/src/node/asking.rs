@@ -368,6 +368,9 @@ impl Custody {
     /// Opens the fences whose holders have been silent for long enough.
     fn release_working(&mut self, log: &LogId, is_chosen: impl Fn(&Source) -> bool) {
         let now = self.now;
+        if self.minority.is_patient(now.monotonic_ms) && !self.skips_crash_wait {
+            return;
+        }
         let is_due = |one: &Fence| match one.is_after_crash {
             true => one.patient_until_ms <= now.monotonic_ms,
             false => one.silent_ms(now) > SILENCE_MS_MAX,

@@ -5,6 +5,7 @@
 
 use super::{Custody, OWN};
 use crate::effects::{Reply, ShardQuestion};
+use crate::fences::PATIENCE_MS;
 use crate::marks::id_at;
 use crate::protocol::Source;
 use crate::receivers::{self, USUAL_LAG_MS};
@@ -22,6 +23,8 @@ pub(super) struct Minority {
     is_isolated: bool,
     /// The nodes that it has declared dead without a quorum, and that have not answered since.
     pub(super) unheard: BTreeSet<String>,
+    /// Until then they are waited for even without a sign of backlogs.
+    patient_until_ms: u64,
     /// The endpoints and tenants for which they may have backlogs, and until when that counts.
     backlogs: BTreeMap<String, u64>,
 }
@@ -30,6 +33,17 @@ impl Minority {
     /// Whether this silent node is probably still running.
     pub(super) fn doubts(&self, node: &str) -> bool {
         self.is_isolated || self.unheard.contains(node)
+    }
+
+    /// Notes that this node takes over from `node` without a quorum. The majority has held samples
+    /// back for this node in turn, and may have had a restart before it could send them.
+    pub(super) fn take_over_from(&mut self, node: &str, now_ms: u64) {
+        self.unheard.insert(node.to_owned());
+        self.patient_until_ms = now_ms + PATIENCE_MS;
+    }
+
+    pub(super) fn is_patient(&self, now_ms: u64) -> bool {
+        !self.unheard.is_empty() && now_ms < self.patient_until_ms
     }
 
     pub(super) fn has_seen_backlogs(&self, now_ms: u64) -> bool {

@@ -261,9 +261,7 @@ impl Custody {
             Event::Forgot {
                 name,
                 by_command: false,
-            } => {
-                self.minority.unheard.insert(name.to_string());
-            }
+            } => self.minority.take_over_from(name, now.monotonic_ms),
             _ => {}
         }
     }

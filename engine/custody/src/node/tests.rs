@@ -838,6 +838,22 @@ fn a_node_without_a_quorum_waits_longer_only_after_an_outage() {
 }
 
 #[test]
+fn without_a_quorum_the_wait_for_a_dead_node_begins_with_the_takeover() {
+    let mut cluster = Cluster::of(&["a"]);
+    cluster.hand_over("b", "a", 1);
+    cluster.run(25);
+    cluster.with("a", |custody, now| {
+        let (name, by_command) = ("b".into(), false);
+        custody.note_event(&Event::Forgot { name, by_command }, now);
+        custody.crashed("b", now);
+    });
+    cluster.run(28);
+    assert!(!cluster.waits_for("a").is_empty());
+    cluster.run(5);
+    assert!(cluster.waits_for("a").is_empty());
+}
+
+#[test]
 fn a_fence_that_has_opened_for_healthy_tenants_does_so_again_after_a_restart() {
     let mut cluster = Cluster::of(&["a"]);
     cluster.hand_over("b", "a", 1);
