@@ -207,7 +207,9 @@ impl Collector {
         if is_latest {
             let closed_ms = closed_ms.min(self.process.now_ms + LATE_MS);
             let left_ms = self.closed_ms.max(closed_ms).max(want.at_ms - 1);
-            self.sources[number].left_ms.get_or_insert(left_ms);
+            // It now counts as handed over, so this node fills no gap if the target comes back.
+            let own = &mut self.sources[number];
+            (own.left_ms, own.dropped_ms) = (own.left_ms.or(Some(left_ms)), None);
         }
         is_latest
     }
