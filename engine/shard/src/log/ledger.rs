@@ -110,9 +110,9 @@ impl Ledger {
             false => self.samples_from(log, low_water) + pending,
         };
         if self.estimated_until.is_some() {
-            let known = settled + self.shaped + self.lost;
-            let [least, most] = [pending, pending_max]
-                .map(|pending| (known + pending).saturating_sub(self.appended));
+            // Records that seemed lost may still be sent from memory. That is no larger backlog.
+            let [least, most] = [pending, pending_max + self.lost]
+                .map(|rest| (settled + self.shaped + rest).saturating_sub(self.appended));
             self.opening = self.opening.clamp(least, most).max(self.opening_min);
         }
         // A cap counts whole records as lost, also what shaping has taken from them before.
@@ -152,12 +152,12 @@ impl Ledger {
     /// Completes the books of the queue. `pending` is the latest count, plus what has been logged
     /// since, less what has been settled.
     pub(crate) fn books(&self, mut books: Books, spread: Option<&Spread>) -> Books {
+        let gone = (self.lost).min(self.logged().saturating_sub(books.settled() + self.shaped));
         // Only reading tells whose series a record has, so each URL books an even share.
-        let share = |it: &Spread| {
-            (self.lost * u64::from(it.copies)).div_ceil(it.members.len().max(1) as u64)
-        };
-        let lost = spread.map_or(self.lost, share).min(self.lost);
-        books.filtered += self.shaped + self.lost - lost;
+        let share =
+            |it: &Spread| (gone * u64::from(it.copies)).div_ceil(it.members.len().max(1) as u64);
+        let lost = spread.map_or(gone, share).min(gone);
+        books.filtered += self.shaped + gone - lost;
         books.lost += lost;
         books.logged = self.logged();
         if self.estimated_until.is_some() {

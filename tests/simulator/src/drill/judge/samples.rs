@@ -8,7 +8,7 @@ use crate::drill::plan::Kind;
 use crate::drill::receiver::{Sample, SeriesId, Store};
 use crate::drill::{Drill, Ms, SECOND};
 use ringscrape_wal::scrape::STALE_NAN_BITS;
-use std::collections::BTreeSet;
+use std::collections::BTreeMap;
 
 /// The longest that a record may be only in memory while the disk works.
 const UNWRITTEN_MS: Ms = SECOND / 2;
@@ -33,15 +33,19 @@ impl Drill {
         for (index, store) in self.stores.iter().enumerate() {
             // The refused samples that no node may have left for later, and all refused ones.
             let (mut given_up, mut refused, mut expired) = (0, 0, 0);
-            let (mut markers, mut unsaved, mut must_count) = (BTreeSet::new(), 0, 0);
+            let (mut markers, mut unsaved, mut must_count) = (BTreeMap::new(), 0, 0);
             for (id, record) in self.books.records.iter().enumerate() {
                 for sample in record.all_samples(id) {
                     let stored = store.value(sample.0, sample.1);
                     if stored == Some(sample.2) {
-                        // Two nodes may write the same staleness marker.
-                        let is_marker = sample.2 == STALE_NAN_BITS;
-                        let is_twin = is_marker && !markers.insert(sample);
-                        refused += u64::from(is_twin && store.refused.contains(&sample));
+                        // Two nodes may write the same staleness marker, and one of them lose it.
+                        if sample.2 == STALE_NAN_BITS
+                            && let Some(twin) = markers.insert(sample, (id, record))
+                        {
+                            let has_expired =
+                                self.has_expired(twin) || self.has_expired((id, record));
+                            refused += u64::from(has_expired || store.refused.contains(&sample));
+                        }
                         unsaved += u64::from(self.was_resent_after_kill(store, sample));
                         continue;
                     }
