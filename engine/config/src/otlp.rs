@@ -27,7 +27,15 @@ const RESOURCE_KEYS: &[Key] = &[
     key("attribute_list", "text", "none").doc("More of them, as in `OTEL_RESOURCE_ATTRIBUTES`."),
     key("relabel_configs", "list of rules", "none")
         .doc("Change the attributes last, and drop nothing. Not in stored configurations."),
+    key(
+        "separate_timestamped",
+        "true or false",
+        "whether the URL has /api/v1/otlp",
+    )
+    .doc("Keeps series with [their own timestamps](otlp.md#timestamps) from being refused."),
 ];
+/// Where Prometheus, Cortex and Thanos take OTLP.
+const PATH_OF_STORES: &str = "/api/v1/otlp";
 
 const STRATEGIES: [(bool, &str); 2] = [
     (true, "UnderscoreEscapingWithSuffixes"),
@@ -94,15 +102,18 @@ pub(crate) fn url(entry: &Fields<'_>) -> Option<String> {
 }
 
 pub(crate) fn conversion(entry: &Fields<'_>, is_stored: bool) -> Conversion {
-    let fields = entry.subsection("resource", &RESOURCE);
     Conversion {
-        resource: entry.node("resource").map(|_| resource(&fields, is_stored)),
+        resource: entry.node("resource").map(|_| resource(entry, is_stored)),
         start_time_metrics: entry.texts("start_time_metrics").unwrap_or_default(),
         adds_suffixes: entry.choice("translation_strategy", &STRATEGIES),
     }
 }
 
-fn resource(fields: &Fields<'_>, is_stored: bool) -> Resource {
+fn resource(entry: &Fields<'_>, is_stored: bool) -> Resource {
+    let fields = &entry.subsection("resource", &RESOURCE);
+    let mut urls = entry.texts("urls").unwrap_or_default();
+    urls.extend(entry.text("url").map(str::to_owned));
+    let is_store = urls.iter().any(|url| url.contains(PATH_OF_STORES));
     if is_stored && fields.node("relabel_configs").is_some() {
         let message = "a resource's rules are allowed only in the node's configuration file";
         fields.refuse("relabel_configs", message);
@@ -121,6 +132,7 @@ fn resource(fields: &Fields<'_>, is_stored: bool) -> Resource {
         labels: fields.texts("labels").unwrap_or_default(),
         attributes: Labels::from_pairs(pairs),
         rules: crate::relabel::rules(fields, "relabel_configs", Validation::Utf8),
+        separates_timestamped: fields.flag("separate_timestamped").unwrap_or(is_store),
     }
 }
 
@@ -208,6 +220,31 @@ mod tests {
             for (text, own) in &all {
                 assert_eq!(stored(text), *own);
             }
+        }
+    }
+
+    #[test]
+    fn timestamped_series_are_separated_for_the_path_of_prometheus() {
+        for (place, keys, expected) in [
+            ("url: 'http://r/api/v1/otlp/v1/metrics'", "", true),
+            (
+                "name: n, urls: ['http://a/api/v1/otlp', 'http://b/api/v1/otlp']",
+                "",
+                true,
+            ),
+            (
+                "url: 'http://r/api/v1/otlp'",
+                "separate_timestamped: false",
+                false,
+            ),
+            ("url: 'http://r/'", "", false),
+            ("url: 'http://r/'", "separate_timestamped: true", true),
+        ] {
+            let keys = format!("{place}, protocol: otlp/http, resource: {{{keys}}}");
+            let text = format!("remote_write: [{{{keys}}}]");
+            let file = Config::parse(Path::new("/r.yml"), &text, &|_| None).unwrap();
+            let resource = file.remote_write[0].settings().conversion.resource.clone();
+            assert_eq!(resource.unwrap().separates_timestamped, expected, "{keys}");
         }
     }
 

@@ -169,6 +169,7 @@ pub fn endpoint_hash(endpoint: &Endpoint) -> u64 {
         hash.list(&resource.labels, |hash, name| hash.text(name));
         hash.labels(&resource.attributes);
         hash.relabel(&resource.rules);
+        hash.flag(resource.separates_timestamped);
     }
     hash.routing(endpoint.routing());
     hash.client("http_client", &endpoint.http_client);

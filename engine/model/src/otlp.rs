@@ -32,6 +32,8 @@ pub struct Resource {
     pub attributes: Labels,
     /// `relabel_configs`.
     pub rules: Rules,
+    /// `separate_timestamped`.
+    pub separates_timestamped: bool,
 }
 
 /// How OTLP is sent to an endpoint.

@@ -88,6 +88,11 @@ pub(crate) fn gather(
         groups: Groups::default(),
         known: Known::default(),
         infos: Vec::new(),
+        timestamped: match &options.conversion.resource {
+            None => Info::Inherited,
+            Some(own) if own.separates_timestamped => Info::Timestamped,
+            Some(_) => Info::Current,
+        },
         up: None,
         start_ms: (options.conversion.start_time_metrics.first())
             .and_then(|_| page_start_ms(scrape, &catalogs, &catalog_of_run)),
@@ -258,6 +263,8 @@ struct Gatherer<'a> {
     known: Known<'a>,
     /// The samples of `target_info`, each with whether it may be sent.
     infos: Vec<(Sample, bool)>,
+    /// For the series with their own timestamps.
+    timestamped: Info,
     up: Option<Sample>,
     /// For the points that have no start time of their own.
     start_ms: Option<i64>,

@@ -55,12 +55,12 @@ pub(super) fn renames(identity: Identity<'_>, (name, value): (&str, &str)) -> bo
     name == NAMESPACE || own.any(|(names, own)| names.1 == name && own != Some(value))
 }
 
-/// Like `resource_head`, for an endpoint with `resource`. `moved` has the labels that it names.
-pub(super) fn configured_head(
+/// The attributes for an endpoint with `resource`. `moved` has the labels that it names.
+pub(super) fn configured_attributes(
     (identity, moved): (Identity<'_>, Labels<'_, '_>),
     (target, info): (&Target, Labels<'_, '_>),
     settings: &Resource,
-) -> Vec<u8> {
+) -> LabelsBuilder {
     let mut all = LabelsBuilder::new();
     for (name, value) in &target.labels[target.series_labels().len()..] {
         all.set_text(name.trim_start_matches(Target::ATTRIBUTE_PREFIX), value);
@@ -79,9 +79,26 @@ pub(super) fn configured_head(
     }
     // Rules that outgrow the limit on labels stop there, which is no reason to lose the points.
     let _ = settings.rules.apply_changes(&mut all);
+    all
+}
+
+/// Removes the identity from these attributes, and returns the labels that Prometheus makes of it.
+pub(super) fn take_identity(all: &mut LabelsBuilder) -> Vec<(&'static str, String)> {
+    let mut labels = IDENTITY.map(|(label, name)| (label, all.text(name).to_owned()));
+    if all.get(NAMESPACE).is_some() && !labels[0].1.is_empty() {
+        labels[0].1 = format!("{}/{}", all.text(NAMESPACE), labels[0].1);
+    }
+    for (_, name) in IDENTITY {
+        all.remove(name);
+    }
+    Vec::from_iter(labels.into_iter().filter(|label| !label.1.is_empty()))
+}
+
+/// Like `resource_head`, for `configured_attributes`.
+pub(super) fn configured_head(mut all: LabelsBuilder, moved: Labels<'_, '_>) -> Vec<u8> {
     let mut out = Vec::new();
     let resource = Open::new(&mut out, 1, 2);
-    for (name, _) in own.iter().chain(moved) {
+    for name in (IDENTITY.iter().map(|own| own.1)).chain(moved.iter().map(|label| label.0)) {
         if all.get(name).is_some() {
             put_attribute(&mut out, 1, name, all.text(name));
             all.remove(name);

@@ -5,8 +5,9 @@
 
 use super::catalog::{Catalog, TargetAttributes};
 use super::request::{Path, Points, Writer};
-use super::wire::{Open, Shape, attributes_field};
+use super::wire::{Open, Shape, attributes_field, put_attribute};
 use crate::encode::{Counts, tail_from};
+use std::collections::BTreeMap;
 use std::ops::Range;
 use std::sync::Arc;
 
@@ -61,6 +62,8 @@ pub(crate) struct Plan {
     /// Each scope's resource and head.
     pub(super) scopes: Vec<(u32, Vec<u8>)>,
     pub(super) resources: Vec<Vec<u8>>,
+    /// By resource: the labels that its points have in place of its identity.
+    pub(super) identities: BTreeMap<u32, Vec<(&'static str, String)>>,
     /// By position.
     pub(super) omitted: Vec<(u32, Omission)>,
     pub(super) catalogs: Vec<Arc<Catalog>>,
@@ -108,6 +111,9 @@ impl Plan {
             let bound = catalog.bounds.get(point.bound as usize);
             let bound = bound.map_or(0, |one| one.label.bytes);
             let attributes = catalog.sets[point.set as usize].bytes + bound + self.target.bytes;
+            for (name, value) in self.identity(point.metric) {
+                size.bytes += 3 * FRAME_BYTES + name.len() + value.len();
+            }
             size.points += 1;
             size.bytes += FRAME_BYTES + attributes as usize + point.values.len();
             if !std::mem::replace(&mut has_metric[point.metric as usize], true) {
@@ -122,6 +128,15 @@ impl Plan {
             }
         }
         size
+    }
+
+    #[inline]
+    fn identity(&self, metric: u32) -> &[(&'static str, String)] {
+        if self.identities.is_empty() {
+            return &[];
+        }
+        let (resource, _) = &self.scopes[self.metrics[metric as usize].scope as usize];
+        self.identities.get(resource).map_or(&[], Vec::as_slice)
     }
 
     fn path(&self, metric: u32) -> Path<'_> {
@@ -149,6 +164,9 @@ impl Plan {
                 let (catalog, message) =
                     (&self.catalogs[point.catalog as usize], Open::new(out, 1, 2));
                 let attributes = catalog.sets[point.set as usize].attributes;
+                for (name, value) in self.identity(point.metric) {
+                    put_attribute(out, field, name, value);
+                }
                 catalog.put(attributes, &self.target, field, out);
                 if let Some(bound) = catalog.bounds.get(point.bound as usize) {
                     catalog.put(bound.label.attributes, &self.target, field, out);

@@ -21,6 +21,9 @@ pub(super) enum Info {
     /// `resource` this is only its namespace, and is also for series with their own timestamps:
     /// Prometheus would write `target_info` at their times, and refuse that as out of order.
     Inherited,
+    /// The latest one, for such series with `separate_timestamped`. Their resource has no identity,
+    /// so Prometheus writes no `target_info` of it.
+    Timestamped,
     Absent,
 }
 
@@ -31,7 +34,10 @@ pub(super) type Resource<'a> = (Identity<'a>, Pairs<'a>, Info);
 impl<'a> Gatherer<'a> {
     #[inline(always)]
     pub(super) fn scope(&mut self, sample: &Sample) -> u32 {
-        let info = match self.names.may_have_info || !self.names.has_page {
+        let info = match self.names.may_have_info
+            || !self.names.has_page
+            || self.timestamped == Info::Timestamped
+        {
             true => self.info(sample),
             false => Info::Current,
         };
@@ -76,11 +82,11 @@ impl<'a> Gatherer<'a> {
                     .or(self.up);
                 Info::Inherited
             }
-            Info::Inherited if self.options.conversion.resource.is_none() => {
+            Info::Inherited if self.timestamped != Info::Current => {
                 self.endings.insert(key(), (Ending::Timed, self.at_ms));
-                Info::Inherited
+                self.timestamped
             }
-            _ if sample.is_stale() && self.endings.contains_key(&key()) => Info::Inherited,
+            _ if sample.is_stale() && self.endings.contains_key(&key()) => self.timestamped,
             _ if sample.is_stale() && self.names.may_end_info => Info::Former,
             _ => Info::Current,
         }
@@ -151,6 +157,7 @@ impl<'a> Gatherer<'a> {
             let mut labels = match info {
                 Info::Absent => None,
                 Info::Inherited if !has_page => of(Info::Former),
+                Info::Timestamped => of(Info::Current).or(of(Info::Former)),
                 _ => of(info).or(of(Info::Current)),
             }
             .cloned()
@@ -169,10 +176,17 @@ impl<'a> Gatherer<'a> {
             } else if has_page && labels.is_empty() && info != Info::Absent {
                 kept.remove(&key);
             }
-            self.plan.resources.push(match settings {
-                Some(own) => origins::configured_head((identity, &moved), (target, &labels), own),
-                None => origins::resource_head(identity, &labels),
-            });
+            let Some(settings) = settings else {
+                (self.plan.resources).push(origins::resource_head(identity, &labels));
+                continue;
+            };
+            let mut all =
+                origins::configured_attributes((identity, &moved), (target, &labels), settings);
+            if info == Info::Timestamped {
+                let number = self.plan.resources.len() as u32;
+                (self.plan.identities).insert(number, origins::take_identity(&mut all));
+            }
+            (self.plan.resources).push(origins::configured_head(all, &moved));
         }
     }
 

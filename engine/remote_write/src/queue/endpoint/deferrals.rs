@@ -42,6 +42,7 @@ fn labels_hash(endpoint: &Endpoint) -> u64 {
         (
             &it.labels,
             &it.attributes,
+            it.separates_timestamped,
             Vec::from_iter(it.rules.configs()),
         )
     });

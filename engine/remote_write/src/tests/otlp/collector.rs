@@ -133,6 +133,39 @@ fn the_setting_fills_the_resource_of_all_series() {
     assert!(text.contains("zone") && !text.contains("env"), "{text}");
 }
 
+/// Prometheus writes `target_info` at the times of each resource that has an identity.
+#[test]
+fn timestamped_series_keep_their_labels_under_a_resource_without_identity() {
+    let resource = Resource {
+        separates_timestamped: true,
+        ..Resource::default()
+    };
+    let own = endpoint().with_settings(|own| own.conversion.resource = Some(resource));
+    let labels = [("instance", "h"), ("job", "j")];
+    let target = Target::new(1, labels.map(|(a, b)| (a.into(), b.into())).into());
+    for (last, more, job) in [
+        ("b 1", "", "j"),
+        (
+            "target_info,service.namespace=n 1",
+            ",service.namespace=n",
+            "n/j",
+        ),
+    ] {
+        let mut live = page(1, &[], &["a 1", "late 1", last]);
+        live.target = target.clone();
+        live.sides.get_or_insert_default().timestamps = vec![SideTimestamp {
+            index: 1,
+            timestamp_ms: 5,
+        }];
+        let mut export = sent(own.clone(), [live.clone(), ended(&live)]);
+        export.resource_metrics.retain(|one| {
+            pairs(&one.resource.as_ref().unwrap().attributes) == format!(",server.address=h{more}")
+        });
+        let expected = ["1", "stale"].map(|value| format!("late,job={job},instance=h {value}"));
+        assert_eq!(points(&export).concat(), expected);
+    }
+}
+
 #[test]
 fn a_start_time_depends_on_the_page_alone() {
     let names = vec!["boot".to_owned(), "start".to_owned()];
