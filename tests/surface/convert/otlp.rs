@@ -6,9 +6,10 @@ use super::*;
 fn a_collectors_pipelines_keep_their_routes() {
     let setup = Setup::new("m_a 1\n", &[("c.yml", include_str!("collector.yml"))]);
     let (file, notes) = setup.convert("otelcol c.yml", 3);
-    assert_eq!(notes.matches("not converted").count(), 1, "{notes}");
+    assert_eq!(notes.matches("not converted").count(), 2, "{notes}");
     for part in [
         "not converted: processor transform/names",
+        "not converted: exporter prometheusremotewrite: `target_info`",
         "not needed: processor batch",
         "stays in the collector: pipeline traces",
         "stays in the collector: receiver otlp",
@@ -184,7 +185,7 @@ fn remote_write_gets_the_series_that_the_collector_sent() {
            "(.)-", "$$1")']}"#,
     ];
     let text = collector(
-        "prometheusremotewrite: {endpoint: 'http://RECEIVER/w'}",
+        "prometheusremotewrite: {endpoint: 'http://RECEIVER/w', target_info: {enabled: false}}",
         &processors,
     );
     let setup = Setup::new(page, &[("c.yml", &text)]);

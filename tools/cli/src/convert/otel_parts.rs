@@ -57,7 +57,7 @@ const NOT_NEEDED: &str = "sending_queue retry_on_failure remote_write_queue wal 
     read_buffer_size write_buffer_size evaluationInterval wait_for_ready max_idle_conns timeout \
     max_idle_conns_per_host max_conns_per_host idle_conn_timeout compression_params encoding \
     max_batch_size_bytes max_batch_request_parallelism reload_interval debug_metrics api_server \
-    traces_endpoint logs_endpoint profiles_endpoint target_info";
+    traces_endpoint logs_endpoint profiles_endpoint";
 
 /// The value of `protocol` for a type of exporter.
 fn protocol(kind: &str) -> Option<&'static str> {
@@ -158,6 +158,11 @@ impl Exporter<'_> {
                 Some("zstd") => endpoint.set("compression", text("zstd")),
                 Some(_) => report.note(self.place, "gzip replaces its `compression`"),
             }
+            if url.contains("/api/v1/otlp") {
+                let note = "if the receiver promotes `service.name` or `service.instance.id`, set \
+                            `resource.separate_timestamped: false`";
+                report.note(self.place, note);
+            }
             endpoint.set("resource", Mapping::default().into_node());
         }
         endpoint.set("send_exemplars", text("true"));
@@ -198,6 +203,17 @@ impl Exporter<'_> {
     fn convert_names(&mut self, endpoint: &mut Mapping, report: &mut Report) {
         let labels = self.settings.take_mapping("external_labels");
         let mut rules = Vec::from_iter(labels.entries().iter().map(default_label));
+        if is(
+            self.settings.take_mapping("target_info").get("enabled"),
+            false,
+        ) {
+            let rule = matching("__name__", "target_info").with("action", text("drop"));
+            rules.push(rule.into_node());
+        } else {
+            let advice = "remote write sends it only if a page has it: send OTLP, or give the \
+                          exporter `target_info: {enabled: false}` if no query needs it";
+            report.lost(&format!("{}: `target_info`", self.place), advice);
+        }
         let namespace = self.settings.take_text("namespace");
         if let Some(prefix) = namespace.filter(|it| !it.is_empty()) {
             let rule = matching("__name__", "(.+)").with("target_label", text("__name__"));
@@ -212,7 +228,6 @@ impl Exporter<'_> {
         };
         let given = self.settings.take("translation_strategy");
         endpoint.set("translation_strategy", given.unwrap_or(usual));
-        report.note(self.place, "no `target_info` is added to what is scraped");
     }
 
     fn convert_headers(&mut self, endpoint: &mut Mapping) {
