@@ -56,6 +56,10 @@ impl Custody {
     /// nothing left to hand over; see [`is_waiting_futile`](crate::is_waiting_futile).
     pub fn leave_stage(&mut self, of: &Timeline, is_futile: Option<bool>, now: Now) -> LeaveStage {
         let is_awaited = self.is_awaited(now);
+        // The last scrapes of unknown targets would otherwise end with this process.
+        if of.view_at(now.unix_ms).index_of(of.me()).is_none() && Leaving::has_share(of, now) {
+            self.expect_new_owners(now);
+        }
         let leaving = self.leaving.as_mut().expect("BUG: no leave has begun");
         match is_futile.filter(|_| !self.outgoing.is_busy()) {
             _ if now.monotonic_ms > leaving.since_ms + TIMEOUT_MS => LeaveStage::Overdue,

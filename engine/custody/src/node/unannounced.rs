@@ -50,11 +50,40 @@ impl Custody {
     pub fn set_timeline(&mut self, timeline: Arc<Timeline>, now: Now) {
         self.inherit_notices(|_| {});
         self.rejoin(timeline.view_at(now.unix_ms), now);
+        let known = self.peers(now);
         let is_first_owner = self.arrivals.set_timeline(timeline.clone(), now.unix_ms);
         if is_first_owner {
+            self.first_fences = Some(id_at(now.unix_ms));
             self.follow_all(now);
+        } else {
+            self.follow_newcomers(&known, now);
         }
         self.follow_results(&timeline, is_first_owner, now);
+    }
+
+    /// A first owner with a new disk knows only the nodes that were running at its start. While it
+    /// waits for those, it also waits for each that returns with a log from before.
+    fn follow_newcomers(&mut self, known: &Peers, now: Now) {
+        self.now = now;
+        let mut new = self.peers(now);
+        new.retain(|node, _| !known.contains_key(node));
+        if new.is_empty() || self.first_place().is_none() {
+            return;
+        }
+        self.with_all_logs(move |this, logs| {
+            let Some(place) = this.first_place() else {
+                return;
+            };
+            for log in logs.into_iter().filter(|it| new.contains_key(&it.0.node)) {
+                this.close_at(&OWN, &place, log, this.by_shard(&[EVERY_TARGET]), true);
+            }
+        });
+    }
+
+    fn first_place(&self) -> Option<Place> {
+        let mut own = self.logs[&OWN].fences.iter();
+        let first = own.find(|one| Some(one.id) == self.first_fences && one.is_for_all())?;
+        Some((first.id, first.from.clone()?))
     }
 
     /// Takes note of a change of this node's targets, or of a part if it `has_more`. Each removed
