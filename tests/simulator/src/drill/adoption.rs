@@ -41,6 +41,7 @@ impl Drill {
         let mut copy = self.nodes[from].volume.folders[log].copy_to(&self.nodes[to].volume, &id);
         (copy.fences, copy.manifest) = (fences, (*manifest).clone());
         (self.nodes[to].volume.folders).insert(Some(id.clone()), copy);
+        self.books.moving.insert((from, log.clone()));
         self.open_adopted(to, &id);
         Reply::Done
     }
@@ -102,6 +103,7 @@ impl Drill {
 
     /// Gives up a log that has moved.
     pub(super) fn discard_log(&mut self, id: NodeId, log: &LogId) -> Reply {
+        self.books.moving.remove(&(id, log.clone()));
         let folders = &mut self.nodes[id].volume.folders;
         let Some(own) = folders.get_mut(log).filter(|_| log.is_none()) else {
             folders.remove(log);

@@ -93,6 +93,10 @@ pub(super) struct Books {
     pub(super) stops: Vec<(NodeId, Ms)>,
     /// Whether a full disk has kept a node from giving up a log that a peer had adopted.
     pub(super) is_kept_on_full_disk: bool,
+    /// The logs that a peer has adopted, and that their nodes have not given up yet.
+    pub(super) moving: BTreeSet<(NodeId, Option<String>)>,
+    /// Whether a node was killed with such a log.
+    pub(super) is_killed_in_move: bool,
     /// Whether a process has ended with a `runs.json` that a full disk has left out of date.
     pub(super) has_ended_on_full_disk: bool,
 }

@@ -1,8 +1,9 @@
 //! Stores the series of a run with aggregation or downsampling, whatever their labels.
 
-use super::receiver::{decompress, field, varint};
+use super::receiver::series_of;
 use super::{Ms, seconds};
 use ringscrape_remote_write::internal::Outgoing;
+use ringscrape_wire::write_request::Labels;
 use std::collections::BTreeMap;
 use std::fmt;
 
@@ -29,10 +30,9 @@ pub(super) struct Database {
 impl Database {
     /// Stores all samples of a request to this URL, or none, as Prometheus does.
     pub(super) fn take(&mut self, url: usize, sent: &Outgoing) -> Result<(), &'static str> {
-        let body = decompress(&sent.request).expect("a request is damaged");
-        let (mut rest, mut added) = (&body[..], Vec::<(Name, String, Ms)>::new());
-        while let Some((1, message)) = field(&mut rest) {
-            let (labels, node, samples) = decode(message);
+        let mut added = Vec::<(Name, String, Ms)>::new();
+        for series in series_of(&sent.request) {
+            let (labels, node) = split_off_node(series.labels);
             let name = (
                 sent.tenant.as_deref().unwrap_or_default().to_owned(),
                 labels,
@@ -45,7 +45,7 @@ impl Database {
                 .or_default()
                 .entry(node.clone())
                 .or_default();
-            for (at_ms, bits) in samples {
+            for (bits, at_ms) in series.samples {
                 let is_old = all
                     .last_key_value()
                     .is_some_and(|(last_ms, _)| at_ms < *last_ms);
@@ -97,23 +97,14 @@ impl fmt::Display for Database {
     }
 }
 
-/// The labels, the node and the samples of a `prometheus.TimeSeries`.
-fn decode(mut message: &[u8]) -> (String, String, Vec<(Ms, u64)>) {
-    let (mut labels, mut node, mut samples) = (String::new(), String::new(), Vec::new());
-    while let Some((number, mut part)) = field(&mut message) {
-        let mut pair = [&[][..]; 2];
-        while let Some((number, content)) = field(&mut part) {
-            pair[number as usize - 1] = content;
-        }
-        if number == 2 {
-            let bits = pair[0].try_into().map_or(0, u64::from_le_bytes);
-            samples.push((varint(&mut pair[1]) as Ms, bits));
-            continue;
-        }
-        match pair.map(|text| str::from_utf8(text).expect("a label is not UTF-8")) {
-            [NODE_LABEL, value] => value.clone_into(&mut node),
-            [name, value] => labels.extend([name, "=", value, ","]),
+/// The other labels as in `Name`, and the node.
+fn split_off_node(all: Labels) -> (String, String) {
+    let (mut labels, mut node) = (String::new(), String::new());
+    for (name, value) in all {
+        match name.as_str() {
+            NODE_LABEL => node = value,
+            name => labels.extend([name, "=", &value, ","]),
         }
     }
-    (labels, node, samples)
+    (labels, node)
 }

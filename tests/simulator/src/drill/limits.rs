@@ -17,6 +17,8 @@ pub enum Limit {
     CursorUnwritten,
     /// A full disk keeps a node from giving up a log that it has moved, so both nodes send it.
     KeptOnFullDisk,
+    /// A kill just after the adoption does the same.
+    KilledInMove,
     /// A node with unsent samples cannot be told from a dead one for over 30 s, and the receiver
     /// works before it is back. Without an out-of-order window, that refuses what the node has.
     Overtaken,
@@ -71,6 +73,7 @@ impl Limit {
     /// In how many of so many runs it may be met. More would mean that it hides a new fault.
     pub fn runs_max(self, mode: Mode, runs: usize) -> usize {
         let share = match (mode, self) {
+            (_, Self::KilledInMove) => 0.002,
             (Mode::Plain, Self::SlotsAfterCrash) => 0.45,
             (Mode::Plain, Self::MarkersAfterCrash) => 0.36,
             (Mode::Plain, Self::NewTargetUnseen) => 0.14,

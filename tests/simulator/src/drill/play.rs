@@ -59,6 +59,7 @@ impl Drill {
         if self.nodes[id].phase != Phase::Off {
             // A paused process has written nothing since it was paused.
             (self.kills).push((id, self.nodes[id].paused_ms.unwrap_or(self.now_ms)));
+            self.books.is_killed_in_move |= self.books.moving.iter().any(|it| it.0 == id);
             self.kill(id);
         }
     }

@@ -5,6 +5,7 @@ use super::setup::Entry;
 use super::targets::{SERIES_NAMES, tenant_of};
 use ringscrape_remote_write::internal::Outgoing;
 use ringscrape_remote_write::{Compression, Message, Request};
+use ringscrape_wire::write_request::{self, Series};
 use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -82,7 +83,7 @@ impl Store {
 
     /// Stores all samples of a request to this URL, or none. The error is the text of a 400.
     pub(super) fn take(&mut self, url: usize, sent: &Outgoing, now_ms: Ms) -> Result<(), &str> {
-        let samples = decode(&decompress(&sent.request).expect("a request is damaged"));
+        let samples = samples_of(&sent.request);
         for (series, ..) in &samples {
             let tenant = (self.entry.has_tenants).then(|| tenant_of(series.instance));
             if sent.tenant.as_deref() != tenant
@@ -134,7 +135,7 @@ impl Store {
     }
 }
 
-pub(super) fn decompress(request: &Request) -> Option<Vec<u8>> {
+fn decompress(request: &Request) -> Option<Vec<u8>> {
     thread_local! {
         static ZSTD: RefCell<zstd::bulk::Decompressor<'static>> = RefCell::default();
     }
@@ -152,59 +153,31 @@ pub(super) fn decompress(request: &Request) -> Option<Vec<u8>> {
     }
 }
 
-/// The samples of a `prometheus.WriteRequest`.
-fn decode(mut request: &[u8]) -> Vec<Sample> {
+pub(super) fn series_of(request: &Request) -> Vec<Series> {
+    let body = decompress(request).expect("a request is damaged");
+    (write_request::decode(&body).expect("a request is malformed")).series
+}
+
+fn samples_of(request: &Request) -> Vec<Sample> {
     let mut samples = Vec::new();
-    while let Some((1, mut message)) = field(&mut request) {
-        let mut series = SeriesId::default();
-        while let Some((number, mut part)) = field(&mut message) {
-            let mut pair = [&[][..]; 2];
-            while let Some((number, content)) = field(&mut part) {
-                pair[number as usize - 1] = content;
-            }
-            let text = || str::from_utf8(pair[1]).expect("a label is not UTF-8");
-            match (number, pair[0]) {
-                (1, b"__name__") if text() == "ringscrape_canary" => break,
-                (1, b"__name__") => {
-                    let name = SERIES_NAMES.iter().position(|name| *name == text());
-                    series.name = name.expect("no target has this series");
-                }
-                (1, b"instance") => series.instance = text().parse().expect("no such instance"),
-                (1, b"version") => series.is_relabelled = true,
-                (1, _) => {}
-                (_, value) => {
-                    let bits = value.try_into().map_or(0, u64::from_le_bytes);
-                    samples.push((series, varint(&mut pair[1]) as Ms, bits));
-                }
-            }
+    for Series {
+        labels,
+        samples: own,
+        ..
+    } in series_of(request)
+    {
+        let label = |name| Some(labels.iter().find(|one| one.0 == name)?.1.as_str());
+        if label("__name__") == Some("ringscrape_canary") {
+            continue;
         }
+        let name = (SERIES_NAMES.iter()).position(|name| Some(*name) == label("__name__"));
+        let instance = label("instance").and_then(|text| text.parse().ok());
+        let series = SeriesId {
+            instance: instance.expect("no such instance"),
+            is_relabelled: label("version").is_some(),
+            name: name.expect("no target has this series"),
+        };
+        samples.extend(own.into_iter().map(|(bits, at_ms)| (series, at_ms, bits)));
     }
     samples
-}
-
-/// Takes the next field of a message: its number and its bytes.
-pub(super) fn field<'a>(message: &mut &'a [u8]) -> Option<(u64, &'a [u8])> {
-    if message.is_empty() {
-        return None;
-    }
-    let tag = varint(message);
-    let len = match tag & 7 {
-        0 => 1 + message.iter().take_while(|byte| **byte >= 0x80).count(),
-        1 => 8,
-        _ => varint(message) as usize,
-    };
-    let content = message.split_off(..len).expect("a request is cut short");
-    Some((tag >> 3, content))
-}
-
-pub(super) fn varint(bytes: &mut &[u8]) -> u64 {
-    let (mut value, mut shift) = (0, 0);
-    while let Some(byte) = bytes.split_off_first() {
-        value |= u64::from(byte & 0x7f) << shift;
-        shift += 7;
-        if *byte < 0x80 {
-            break;
-        }
-    }
-    value
 }

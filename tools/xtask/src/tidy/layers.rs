@@ -61,7 +61,7 @@ const MAY_USE: &[(&str, &str)] = &[
     ("tests", "wal cluster wire"),
     (
         "simulator",
-        "base wal cluster model config assignment aggregation remote-write shard custody load",
+        "base wal cluster model config assignment aggregation remote-write shard custody load wire",
     ),
     ("xtask", ""),
 ];

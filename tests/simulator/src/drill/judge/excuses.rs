@@ -50,7 +50,14 @@ impl Drill {
             {
                 Some(Limit::BlindWitness)
             }
-            // New labels make a new target.
+            // New labels make a new target. The old one ends, even if the change is then undone.
+            FalseMarker
+                if (self.blind(instance)).any(|it| (it.from_ms..it.to_ms).contains(&from_ms))
+                    && (self.faults.iter())
+                        .any(|it| it.relabels() && (it.from_ms..it.to_ms).contains(&from_ms)) =>
+            {
+                Some(Limit::NewTargetUnseen)
+            }
             Uncounted
                 if self.blind(instance).count() > 0 && self.faults.iter().any(Fault::relabels) =>
             {

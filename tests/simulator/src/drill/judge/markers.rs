@@ -84,10 +84,12 @@ impl Drill {
                 self.miss_marker((store, instance), [last_ms, next.timestamp_ms], watch);
             }
             if next.samples == 0 {
-                let again_ms = stored
-                    .get(index + 2)
-                    .map_or(Ms::MAX, |one| one.timestamp_ms);
-                let has_ended = removed_ms.is_some_and(|at_ms| at_ms <= next.timestamp_ms)
+                let again = stored[index + 2..].iter().find(|one| one.samples != 0);
+                let again_ms = again.map_or(Ms::MAX, |one| one.timestamp_ms);
+                // After a pause, markers get the time of the slot in which the target was removed.
+                let was_paused = self.is_around(&SILENCES, next.timestamp_ms);
+                let end_ms = next.timestamp_ms + i64::from(was_paused) * self.world.interval_ms;
+                let has_ended = removed_ms.is_some_and(|at_ms| at_ms <= end_ms)
                     || relabelled_ms(last_ms - self.world.interval_ms)
                         .is_some_and(|at_ms| at_ms < again_ms);
                 if !has_ended {

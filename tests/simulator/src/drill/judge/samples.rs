@@ -80,6 +80,7 @@ impl Drill {
                     {
                         Some(Limit::ShareEstimated)
                     }
+                    false if self.books.is_killed_in_move => Some(Limit::KilledInMove),
                     false => (self.books.is_kept_on_full_disk).then_some(Limit::KeptOnFullDisk),
                 };
                 watch.add(Rule::LossInvented, spot, limit);

@@ -1,7 +1,7 @@
 //! Checks that the nodes have counted the slots that none of them scraped.
 
 use super::{Rule, Watch};
-use crate::drill::books::Record;
+use crate::drill::books::{End, Record};
 use crate::drill::limits::Limit;
 use crate::drill::plan::{Kind, SILENCES, WARM_MS};
 use crate::drill::{Drill, Ms, SECOND, START_MS};
@@ -45,6 +45,9 @@ impl Drill {
                     (missed, at_ms) = (missed + count, from_ms);
                 }
             }
+            // The next process cannot know of a scrape that a kill has taken with it.
+            let is_gone = |one: &&&Record| matches!(one.end, Some(End::Unwritten(_)));
+            doubtful += scrapes.iter().filter(is_gone).count() as i64;
             // Discovery takes time, so the slots just after an instance was added or before it was
             // removed may count or not.
             let life = self.world.lives[instance];
