@@ -78,8 +78,8 @@ pub use storage::{Storage, StorageError};
 #[doc(hidden)]
 pub mod internal {
     pub use crate::discovery_kinds::register_kinds;
-    pub use crate::options::Options;
-    pub use crate::run::{run, set_memory_limit};
+    pub use crate::options::{Options, Tuning};
+    pub use crate::run::{run, run_tuned, set_memory_limit};
     pub use crate::send_log::send_log;
     pub use crate::storage::own_folder;
 }

@@ -54,8 +54,6 @@ pub struct Options {
     pub flush_deadline_ms: u64,
     /// The number of shard threads; `None` means that it follows the load.
     pub shards: Option<usize>,
-    /// The most shards that the load can ask for; `None` means one per usable core.
-    pub shards_max: Option<usize>,
     /// The cluster options; `None` means that this node scrapes all targets.
     pub cluster: Option<ClusterOptions>,
     /// What stands in for a missing `cluster` if the file has `lifecycler.ring`.
@@ -74,13 +72,21 @@ pub struct Options {
     /// How long a minority of a cluster waits before it takes over the targets of unresponsive
     /// members. 0 waits for an operator's command; `None` means 45 s.
     pub forget_after_ms: Option<u64>,
-    /// Whether the samples of a dead node's targets are sent without waiting for it to restart.
-    pub skips_crash_wait: bool,
     /// Whether shutdown skips the rest of the flush if all unsent samples are for receivers that
     /// are down.
     pub stops_early: bool,
     /// Command-line values by flag name, for the `/flags` page.
     pub flags: std::collections::BTreeMap<String, String>,
+}
+
+/// Further options. A released command line names every field of [`Options`], so new ones go here.
+#[derive(Debug, Default)]
+#[non_exhaustive]
+pub struct Tuning {
+    /// The most shards that the load can ask for; `None` means one per usable core.
+    pub shards_max: Option<usize>,
+    /// Whether the samples of a dead node's targets are sent without waiting for it to restart.
+    pub skips_crash_wait: bool,
 }
 
 impl Options {

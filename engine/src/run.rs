@@ -5,7 +5,7 @@ use crate::control::{
     Control, Gossip, Launcher, Listeners, LogSender, Scaling, Service, Threads, has_saved_fences,
 };
 use crate::gossip::{ClusterOptions, DirectoryLink, GOSSIP_MESSAGES_MAX, GossipThread, Place};
-use crate::options::{Options, RunError};
+use crate::options::{Options, RunError, Tuning};
 use crate::server::Sites;
 use crate::storage::{Storage, StorageError, WatchedFolder, destinations, former_logs};
 use crate::{follow, task};
@@ -46,13 +46,22 @@ async fn catch_up_rules(path: &Path, shard_count: usize) {
 ///
 /// # Errors
 /// The process could not start, or a shard has died.
-pub fn run(mut options: Options) -> Result<(), RunError> {
+pub fn run(options: Options) -> Result<(), RunError> {
+    run_tuned(options, &Tuning::default())
+}
+
+/// Like [`run`], with further options.
+///
+/// # Errors
+/// As [`run`].
+pub fn run_tuned(mut options: Options, tuning: &Tuning) -> Result<(), RunError> {
     memory::give_large_back();
     crate::discovery_kinds::register_kinds();
     let shared = Shared::of_process();
     let cores = usable_cores();
     raise_nofile_limit();
-    let scaling = Scaling::new(&options, cores_in_quota(&cores), shared.clone());
+    let shards_max = tuning.shards_max.unwrap_or_else(|| cores_in_quota(&cores));
+    let scaling = Scaling::new(&options, shards_max, shared.clone());
     let shard_count = scaling.first_count(has_saved_fences(&options.storage_path));
     let uring_refused = || uring_refused_for(scaling.max, scaling.max >= cores.len());
     let (io, refused) = match options.io {
@@ -84,7 +93,7 @@ pub fn run(mut options: Options) -> Result<(), RunError> {
             .local_addr()
             .unwrap_or(options.listen_addresses[0]);
         let gossip = match options.cluster.clone() {
-            Some(cluster) => Some(join(cluster, storage.path(), address, link)?),
+            Some(cluster) => Some(join(cluster, tuning, storage.path(), address, link)?),
             None => None,
         };
         if let (Some(ring), Some(Gossip { thread, .. })) = (ring, &gossip) {
@@ -203,6 +212,7 @@ fn listen(address: SocketAddr, network: &Background) -> Result<TcpListener, RunE
 /// Starts the gossip thread, which joins this node to the cluster.
 fn join(
     options: ClusterOptions,
+    tuning: &Tuning,
     storage_path: &Path,
     api_address: SocketAddr,
     link: Option<DirectoryLink>,
@@ -219,6 +229,7 @@ fn join(
     })?;
     info!(node = %thread.name, gossip = %thread.gossip_address, "cluster mode enabled");
     Ok(Gossip {
+        skips_crash_wait: tuning.skips_crash_wait,
         thread,
         options,
         messages,

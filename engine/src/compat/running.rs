@@ -110,7 +110,6 @@ pub fn run_or_join_ring(
         config_tokens_file: options.config_tokens_file,
         flush_deadline_ms: options.flush_deadline_ms,
         shards: options.shards,
-        shards_max: None,
         cluster: options.cluster,
         io: more.io,
         mount: more.mount,
@@ -118,7 +117,6 @@ pub fn run_or_join_ring(
         features: more.features,
         reload_interval_ms: more.reload_interval_ms,
         forget_after_ms: more.forget_after_ms,
-        skips_crash_wait: false,
         stops_early: more.stops_early,
         flags: more.flags,
     })

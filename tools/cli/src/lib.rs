@@ -79,10 +79,11 @@ pub fn main() -> ExitCode {
                 ringscrape_engine::internal::set_memory_limit(bytes);
             }
             let flags = flag_values::of_run(&matches);
+            let tuning = arguments.tuning(&filtered);
             let options = arguments
                 .into_options(&filtered, flags.values, flags.given)
                 .unwrap_or_else(|text| usage_error(ErrorKind::ArgumentConflict, text));
-            ringscrape_engine::internal::run(options)
+            ringscrape_engine::internal::run_tuned(options, &tuning)
                 .map_or_else(fail_to_run, |()| ExitCode::SUCCESS)
         }
         Command::Check { what } => check::check(&what),

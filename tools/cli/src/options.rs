@@ -13,7 +13,7 @@ use crate::http::AccessArguments;
 use crate::trust::TrustFlags;
 use crate::wal::WalArguments;
 use clap::{Args, Parser, Subcommand, ValueEnum};
-use ringscrape_engine::internal::{Options, own_folder};
+use ringscrape_engine::internal::{Options, Tuning, own_folder};
 use ringscrape_engine::{Io, Mount, SyncPolicy};
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -439,6 +439,14 @@ pub(crate) struct RunArguments {
 }
 
 impl RunArguments {
+    pub(crate) fn tuning(&self, filtered: &FilteredArguments) -> Tuning {
+        let go_threads = crate::stand_in::threads_max().filter(|_| filtered.stands_in);
+        let mut tuning = Tuning::default();
+        tuning.shards_max = self.shards_max.or(go_threads).map(usize::from);
+        tuning.skips_crash_wait = self.cluster.skips_crash_wait;
+        tuning
+    }
+
     /// # Errors
     /// `--web.external-url` is not a valid URL, or the flags conflict with each other.
     pub(crate) fn into_options(
@@ -449,10 +457,8 @@ impl RunArguments {
     ) -> Result<Options, String> {
         let mount = Mount::new(self.external_url.as_deref(), self.route_prefix.as_deref())?;
         let forget_after_ms = self.cluster.forget_after_ms;
-        let skips_crash_wait = self.cluster.skips_crash_wait;
         let has_ring = || self.reading.has_ring(&self.config_file);
         let Clustering { enabled, implied } = self.cluster.into_options(given_flags, has_ring)?;
-        let go_threads = crate::stand_in::threads_max().filter(|_| filtered.stands_in);
         Ok(Options {
             config_file: self.config_file,
             storage_path: own_folder(&self.storage_path, filtered.stands_in),
@@ -473,14 +479,12 @@ impl RunArguments {
             config_tokens_file: self.config_tokens_file,
             flush_deadline_ms: self.flush_deadline_ms.unwrap_or(10_000),
             shards: self.shards.map(usize::from),
-            shards_max: self.shards_max.or(go_threads).map(usize::from),
             cluster: enabled,
             implied_cluster: implied,
             mount,
             io: self.io.io(),
             strict: self.strict,
             forget_after_ms,
-            skips_crash_wait,
             features: filtered.features.expanding_env(self.reading.expands_env),
             flags,
             stops_early: self.flush_deadline_ms.is_none(),

@@ -30,6 +30,7 @@ const NOTICES_AT_ONCE: usize = 16;
 pub(crate) struct Gossip {
     pub(crate) thread: GossipThread,
     pub(crate) options: ClusterOptions,
+    pub(crate) skips_crash_wait: bool,
     pub(crate) messages: mpsc::Receiver<FromGossip>,
     /// The sending side of the channel from the gossip thread. Requests that this node addresses to
     /// itself are put there directly.

@@ -184,7 +184,7 @@ impl Clustering {
         let after_ms = options.forget_after_ms.unwrap_or(FORGET_AFTER_MS);
         self.gossip.send(ToGossip::ForgetAfter(after_ms)).await;
         let custodian = self.serving.custodian.clone();
-        if options.skips_crash_wait {
+        if self.gossip.skips_crash_wait {
             custodian.with(|custody, _| custody.skip_crash_wait());
         }
         (self.runs).record(self.links(), custodian);

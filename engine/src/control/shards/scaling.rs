@@ -44,10 +44,10 @@ pub(crate) struct Scaling {
 
 impl Scaling {
     /// Blocks on the disk.
-    pub(crate) fn new(options: &Options, cores: usize, shared: Shared) -> Self {
+    pub(crate) fn new(options: &Options, shards_max: usize, shared: Shared) -> Self {
         let by_memory = shared.budget.limit().bytes / MEMORY_BYTES;
         let affordable = by_memory.min(files_for_shards(nofile_limits().0) / OPEN_FILES);
-        let max = options.shards_max.unwrap_or(cores).min(affordable as usize);
+        let max = shards_max.min(affordable as usize);
         let max = options.shards.unwrap_or(max).max(1);
         let min = options.shards.unwrap_or(SHARDS_MIN).clamp(1, max);
         Self {
