@@ -245,9 +245,11 @@ impl Payload {
         let raw = match (self.form.message, form.message) {
             (Message::V2, Message::V1) => as_first_version(&self.raw()),
             (Message::V1, Message::V2) => as_second_version(&self.raw()),
+            _ if self.is_merged => uncompress(&self.body, self.form.compression),
             _ => self.raw(),
         };
-        (self.form, self.raw_len, self.is_merged) = (form, raw.len(), false);
+        self.is_merged &= form.message == Message::V1;
+        (self.form, self.raw_len) = (form, raw.len());
         (self.body, self.failed_with) = (compressor.compress_message(&raw, form), None);
     }
 

@@ -89,6 +89,22 @@ fn a_backlog_has_the_labels_once_for_as_many_scrapes_as_fit() {
 }
 
 #[test]
+fn a_backlog_stays_merged_when_the_receiver_refuses_zstd() {
+    let mut bench = Bench::new(Endpoint {
+        compression: CompressionChoice::Auto,
+        ..with_samples(200)
+    });
+    let logged = backlog(&mut bench, &[source(0, 20)], 20);
+    let first = bench.one();
+    assert_eq!(first.form.compression, crate::Compression::Zstd);
+    bench.answer(&first, &status(415, ""));
+    let requests = accept_all(&mut bench);
+    assert_eq!(stored(&requests), logged);
+    assert_eq!(requests[0].form.compression, crate::Compression::Snappy);
+    assert_eq!(decode_as_sent(&requests[0].body).series.len(), 20);
+}
+
+#[test]
 fn no_target_gets_more_than_five_minutes_ahead() {
     for gap_ms in [0, 10_000, 2 * 3_600_000] {
         let mut bench = Bench::new(with_samples(100));
