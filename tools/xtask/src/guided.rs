@@ -124,6 +124,7 @@ fn build(root: &Path, flag: &str, to: &Path) -> Result<PathBuf, String> {
         &["clean", "--release", "--workspace"],
     ))?;
     let mut cargo = run::cargo(root, &["build", "--release", "--locked"]);
+    cargo.env("CARGO_PROFILE_RELEASE_LTO", "thin");
     cargo.env("RUSTC_WORKSPACE_WRAPPER", &wrapper);
     cargo.env("CC", script(to.with_file_name("cc-wrapper"), CC_WRAPPER)?);
     cargo.env("GUIDED_CC", std::env::var_os("CC").unwrap_or("cc".into()));
