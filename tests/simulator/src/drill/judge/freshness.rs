@@ -19,6 +19,8 @@ fn allows(fault: &Fault, at_ms: Ms) -> bool {
         Kind::RestartAll if !fault.kills_all() => fault.to_ms + CATCH_UP_MS,
         Kind::Join | Kind::Leave | Kind::Rollout | Kind::Reload | Kind::Targets => return false,
         Kind::Starved | Kind::Partition => fault.to_ms + SICK_MS,
+        // No node can send a log while it is copied, and one may leave with several.
+        Kind::Replace => (fault.to_ms + CATCH_UP_MS).max(fault.from_ms + SICK_MS),
         _ => fault.from_ms + SICK_MS,
     };
     (fault.from_ms..until_ms).contains(&at_ms)
