@@ -17,8 +17,9 @@ const SEMVER_CHECKS: Tool = Tool {
     version: "0.51.0",
     is_prebuilt: false,
 };
-/// Crates that exist only for the tests.
-const UNCHECKED: [&str; 3] = [
+/// Crates that `engine/docs/compatibility.md` excludes from the promise.
+const UNCHECKED: [&str; 4] = [
+    "ringscrape_custody",
     "ringscrape_micro",
     "ringscrape_simulator",
     "ringscrape_tests",

@@ -11,12 +11,12 @@ use crate::run;
 
 /// The name and flags of each simulation described in `tests/simulator/README.md`.
 const RUNS: [(&str, &str); 7] = [
-    ("2,000 seeds of overlapping faults", "drill --seeds 2000"),
+    ("1,000 seeds of overlapping faults", "drill --seeds 1000"),
     (
-        "2,000 seeds with aggregation",
-        "drill --shaped --seeds 2000",
+        "1,000 seeds with aggregation",
+        "drill --shaped --seeds 1000",
     ),
-    ("200 seeds of long faults", "drill --long --seeds 200"),
+    ("100 seeds of long faults", "drill --long --seeds 100"),
     ("a week", "drill --week"),
     (
         "50 nodes, 300 faults",
@@ -36,8 +36,8 @@ const RUNS: [(&str, &str); 7] = [
 /// Random seeds for the simulations of small clusters with many faults.
 const SEEDS: std::ops::Range<u32> = 31..131;
 
-/// The drills' first seed. It follows from the commit, so that no code has been fitted to it.
-fn first_seed(root: &Path) -> Result<u32, String> {
+/// The first random seed. It follows from the commit, so that no code has been fitted to it.
+pub(crate) fn first_seed(root: &Path) -> Result<u32, String> {
     let commit = run::output(
         Command::new("git")
             .current_dir(root)

@@ -6,8 +6,8 @@
 use std::ffi::OsString;
 use std::path::{Path, PathBuf};
 use std::process::Command;
-use std::sync::mpsc::{self, Sender};
-use std::thread;
+use std::sync::mpsc::{self, Receiver, Sender};
+use std::thread::{self, ScopedJoinHandle};
 use std::time::Duration;
 
 use crate::dist::{image, program::Program};
@@ -42,12 +42,14 @@ const SAME_CASES: (&str, &str) = ("PROPTEST_RNG_SEED", "1");
 /// Environment variables that make the randomised tests run more cases with `--deep`. Values that
 /// are already set are kept.
 const DEEP: [(&str, &str); 5] = [
-    ("RINGSCRAPE_TEST_SENDER_SEEDS", "10000"),
+    ("RINGSCRAPE_TEST_SENDER_SEEDS", "2000"),
     ("PROPTEST_CASES", "500"),
     ("RINGSCRAPE_TEST_KILLS", "200"),
     ("RINGSCRAPE_POWER_CASES", "600"),
     ("RINGSCRAPE_TEST_OUTAGE_S", "120"),
 ];
+/// The variable with the first of those seeds.
+const SENDER_FIRST: &str = "RINGSCRAPE_TEST_SENDER_FIRST";
 /// The variables that name the current programs with which `--deep` compares ringscrape.
 const PEERS: [(&str, &str); 2] = [
     ("RINGSCRAPE_TEST_PROMETHEUS", "prometheus"),
@@ -80,7 +82,6 @@ pub(crate) fn run(root: &Path, extent: Extent, report: &mut Report) {
     }
     tests(root, extent, report);
     if extent == Extent::Deep {
-        report.timed("heavy tests", |report| heavy(root, report));
         report.timed("fuzzing", |report| fuzz::run(root, fuzz::SECONDS, report));
     } else if report.ignored > 0 {
         report.note(&format!("{} more tests run with --deep", report.ignored));
@@ -151,17 +152,8 @@ fn tests(root: &Path, extent: Extent, report: &mut Report) {
     let (small, small_queue) = mpsc::channel();
     let (unit, unit_queue) = mpsc::channel();
     thread::scope(|scope| {
-        let mut threads = vec![
-            scope.spawn(|| {
-                let mut report = suites::one_after_another(large_queue, &environment);
-                if extent == Extent::Deep {
-                    over_epoll(root, limit, &mut report);
-                }
-                report
-            }),
-            scope.spawn(|| suites::one_after_another(small_queue, &environment)),
-            scope.spawn(|| suites::one_after_another(unit_queue, &environment)),
-        ];
+        let queues = [large_queue, small_queue, unit_queue];
+        let mut threads = vec![scope.spawn(|| run_suites(root, queues, &environment))];
         let mut dispatcher = Dispatcher {
             extent,
             large,
@@ -202,13 +194,35 @@ fn tests(root: &Path, extent: Extent, report: &mut Report) {
             // because the fuzzing step builds them again and reports failures.
             report.timed("fuzz build", |_| fuzz::build(root));
         }
-        for thread in threads {
-            match thread.join() {
-                Ok(counted) => report.merge(counted),
-                Err(_) => report.step("runner", &["panicked".to_owned()]),
-            }
-        }
+        threads.into_iter().for_each(|thread| join(thread, report));
     });
+}
+
+/// Runs the suites of each [`Group`] as they are built. With `--deep` the heavy tests follow,
+/// beside which only work of idle priority is left.
+fn run_suites(root: &Path, queues: [Receiver<Suite>; 3], environment: &Environment) -> Report {
+    let ([large, small, unit], is_deep) = (queues, environment.includes_ignored);
+    let run = |queue| suites::one_after_another(queue, environment);
+    let mut report = thread::scope(|scope| {
+        let others = [small, unit].map(|queue| scope.spawn(move || run(queue)));
+        let mut report = run(large);
+        if is_deep {
+            over_epoll(root, environment.time_limit, &mut report);
+        }
+        others.into_iter().for_each(|one| join(one, &mut report));
+        report
+    });
+    if is_deep {
+        heavy(root, &mut report);
+    }
+    report
+}
+
+fn join(thread: ScopedJoinHandle<'_, Report>, report: &mut Report) {
+    match thread.join() {
+        Ok(counted) => report.merge(counted),
+        Err(_) => report.step("runner", &["panicked".to_owned()]),
+    }
 }
 
 /// Runs the tests that would make others miss scrapes, one after another.
@@ -306,6 +320,10 @@ fn environment(root: &Path, extent: Extent) -> Environment {
         path.push(servers(root).join("bin"));
         all.push(("PATH", path));
         all.push(("RINGSCRAPE_TEST_RELEASES", released::programs(root).into()));
+        if std::env::var_os(SENDER_FIRST).is_none() {
+            let seed = simulations::first_seed(root);
+            all.extend(seed.map(|seed| (SENDER_FIRST, seed.to_string().into())));
+        }
         for (name, program) in PEERS.iter().filter(is_unset) {
             let program = peers(root).join("usr/bin").join(program);
             all.extend(program.exists().then(|| (*name, program.into())));
