@@ -249,7 +249,7 @@ impl Collector {
     /// The parcel of a target that has no current inputs here. If a scrape has succeeded under
     /// `settings`, every later input is new. Otherwise the inputs may have been lost with an
     /// earlier run.
-    fn without_inputs(&self, (key, settings): (u64, Option<u64>)) -> Parcel {
+    pub(crate) fn without_inputs(&self, (key, settings): (u64, Option<u64>)) -> Parcel {
         let now_ms = self.process.now_ms;
         let settings = settings.filter(|_| self.sources.of(key).is_none());
         let source = Source {

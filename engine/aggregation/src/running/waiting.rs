@@ -278,6 +278,14 @@ impl Running {
             }
         }
         let mut parcels = self.collector.export(leaving);
+        // The node that has asked for these inputs counts them already.
+        for (want, (given, _)) in self.waiting.given.iter().filter(|it| !it.0.is_promised()) {
+            if let Some(own) = parcels.get_mut(&want.key)
+                && own.source.last_ms == given.source.last_ms
+            {
+                *own = self.collector.without_inputs((want.key, None));
+            }
+        }
         let promise = |(key, _): &(u64, _)| Some((*key, self.waiting.targets.get(key)?.promise()?));
         parcels.extend(leaving.iter().filter_map(promise));
         parcels
