@@ -8,12 +8,13 @@ use ringscrape_simulator::drill;
 /// In 194, a node takes itself for the first owner, and another begins sooner.
 const RARE: &[u64] = &[
     194, 5761, 6014, 995, 1345, 7024, 20674, 1221,
-    11000034, // A node is killed just after its log has been adopted.
-    11000657, // A node leaves with the last scrapes of targets that it has not found.
-    11000715, // A new node is the first owner after all have stopped in an outage.
-    12000890, // A node resumes just as its peers take over, and both count missed slots.
-    12001298, // A target is removed while its node is paused.
-    12001423, // New labels hold for a moment, in which their owner has found nothing.
+    11000034,  // A node is killed just after its log has been adopted.
+    11000657,  // A node leaves with the last scrapes of targets that it has not found.
+    11000715,  // A new node is the first owner after all have stopped in an outage.
+    12000890,  // A node resumes just as its peers take over, and both count missed slots.
+    12001298,  // A target is removed while its node is paused.
+    12001423,  // New labels hold for a moment, in which their owner has found nothing.
+    188568850, // A removed target is lent to one node twice, and moves on.
 ];
 
 const RARE_SHAPED: &[u64] = &[

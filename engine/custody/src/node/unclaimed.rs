@@ -15,7 +15,7 @@ use ringscrape_cluster::fitness::unclaimed::{
 };
 use ringscrape_cluster::{Now, Timeline, View};
 use ringscrape_wal::handover::encode;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 /// The last scrapes of the unknown targets of one handover. Its times are monotonic.
@@ -27,6 +27,8 @@ pub(super) struct Batch {
     pub(super) may_forward: bool,
     stage: Stage,
     has_loans: bool,
+    /// The keys of those that the jobs have taken. Another batch may give them back.
+    borrowed: BTreeSet<u64>,
     /// When this node first tried to pass them on, and so stopped aggregating them, by the wall
     /// clock.
     passed_ms: Option<i64>,
@@ -56,6 +58,7 @@ impl Batch {
             may_forward: false,
             stage: Stage::Waiting(now.monotonic_ms + PAUSE_MS),
             has_loans: false,
+            borrowed: BTreeSet::new(),
             passed_ms: None,
             arrived_ms: now.monotonic_ms,
             confirmed_ms: now.monotonic_ms,
@@ -154,7 +157,9 @@ impl Custody {
         }
         let owners = jobs.next_owners(&batch.scrapes, timeline);
         let all = (batch.scrapes.iter().zip(jobs.loans(&batch.scrapes))).zip(owners);
-        let own = all.filter(|((_, loan), owner)| loan.is_some() && *owner == Some(&self.me));
+        let taken = all.filter(|((_, loan), _)| loan.is_some());
+        batch.borrowed = taken.clone().map(|((it, _), _)| it.target.key).collect();
+        let own = taken.filter(|(_, owner)| *owner == Some(&self.me));
         jobs.count_missed(&Vec::from_iter(own.map(|((it, _), _)| it.clone())));
         batch.stage = Stage::Waiting(batch.arrived_ms + PAUSE_MS);
         let is_foreign = |it: &View| jobs.owners(&batch.scrapes, it).contains(&Owner::Undecided);
@@ -223,6 +228,8 @@ impl Custody {
                 }
                 Verdict::Open => batch.scrapes.push(scrape),
                 Verdict::Ended if may_return => batch.scrapes.push(scrape),
+                // Its last owner ends it. Markers from here could overtake that node's samples.
+                Verdict::Ended if batch.borrowed.contains(&scrape.target.key) => {}
                 Verdict::Ended if !jobs.is_in_use(scrape.target.key) => ended.push(scrape),
                 Verdict::Ended | Verdict::Dropped => {}
             }
