@@ -14,13 +14,14 @@ use crate::counts::Counts;
 use crate::report::Report;
 use crate::run::{self, say};
 
-/// The tests of `surface` that load all cores. `--deep` runs them when all others have ended.
-pub(crate) const HEAVY: [&str; 7] = [
+/// The tests of `surface` that load all cores or need the image. `--deep` runs them last.
+pub(crate) const HEAVY: [&str; 8] = [
     "costly::twenty_clients",
     "memory::a_thousand_targets",
     "memory::a_million_targets",
     "deploy::image::",
     "deploy::installed::",
+    "deploy::runbook::",
     "deploy::stand_in::",
     "deploy::upgrades::",
 ];

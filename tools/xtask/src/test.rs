@@ -58,7 +58,7 @@ const PEERS: [(&str, &str); 2] = [
 /// The timeout of one suite, so that a hung test is reported by name instead of blocking the run.
 /// The slowest suite takes about 8 minutes.
 const TIME_LIMIT: Duration = Duration::from_secs(20 * 60);
-/// The timeout of one suite with `--deep`, where the slowest takes about 15 minutes.
+/// The timeout of one suite with `--deep`, where the slowest takes about 20 minutes.
 const DEEP_TIME_LIMIT: Duration = Duration::from_secs(60 * 60);
 
 /// Runs all steps. A failed step does not stop later ones, except that tests need a successful
