@@ -142,6 +142,31 @@ fn a_collectors_file_is_found_wherever_it_is_kept() {
 }
 
 #[test]
+fn target_info_is_dropped_or_explained() {
+    let convert = |exporter: &str| {
+        Setup::new("", &[("c.yml", &collector(exporter, &[]))]).convert("otelcol c.yml", 0)
+    };
+    let (file, _) =
+        convert("prometheusremotewrite: {endpoint: 'http://r/', target_info: {enabled: false}}");
+    assert_names(
+        &file.replace('"', ""),
+        &["regex: target_info", "action: drop"],
+    );
+    for (url, is_explained) in [
+        ("http://r/api/v1/otlp", true),
+        ("${env:NO_URL:-http://r/}", true),
+        ("http://r/", false),
+    ] {
+        let (_, notes) = convert(&format!("otlphttp: {{endpoint: '{url}'}}"));
+        assert_eq!(
+            notes.contains("out-of-order window"),
+            is_explained,
+            "{notes}"
+        );
+    }
+}
+
+#[test]
 fn an_allocators_selectors_become_monitors() {
     let head = format!(
         "kind: OpenTelemetryCollector\nspec:\n  config: {}",

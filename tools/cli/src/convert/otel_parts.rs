@@ -158,8 +158,11 @@ impl Exporter<'_> {
                 Some("zstd") => endpoint.set("compression", text("zstd")),
                 Some(_) => report.note(self.place, "gzip replaces its `compression`"),
             }
-            if url.contains("/api/v1/otlp") {
-                let note = "if the receiver promotes `service.name` or `service.instance.id`, set \
+            // A variable may hold the path.
+            let has_variable = url.contains(|c: char| !c.is_ascii() || c == '$');
+            if protocol == "otlp/http" && (has_variable || url.contains("/api/v1/otlp")) {
+                let note = "if Prometheus, Cortex or Thanos promotes `service.name` or \
+                            `service.instance.id`, give it an out-of-order window, and then set \
                             `resource.separate_timestamped: false`";
                 report.note(self.place, note);
             }
