@@ -117,6 +117,7 @@ impl Running {
                 None => (until_ms, now_ms),
             };
             records.extend(self.close_until(until_ms));
+            records.extend(self.others.take_all(&self.rule.naming, &self.collector));
             records.extend(self.leave(at_ms));
         } else {
             records.extend(self.close_until(now_ms));

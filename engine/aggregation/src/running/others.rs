@@ -62,9 +62,24 @@ impl Others {
         }
     }
 
-    /// The markers that are due after an interval has closed. Their timestamp is just before the
-    /// interval's end, so that a node that returns can still write its result at the end.
+    /// The markers that are due after an interval has closed.
     pub(super) fn take_due(&mut self, naming: &Naming, collector: &Collector) -> Vec<Scrape> {
+        self.take_until(collector.closed_ms(), naming, collector)
+    }
+
+    /// All markers that a stopping node owes, since its successors may not know the absent nodes.
+    pub(super) fn take_all(&mut self, naming: &Naming, collector: &Collector) -> Vec<Scrape> {
+        self.add(collector);
+        let now_ms = collector.process.now_ms;
+        let until_ms = round_up(now_ms + 1, collector.interval_ms()).min(now_ms + LOOKBACK_MS);
+        let ends = self.groups.values_mut().flat_map(|it| it.values_mut());
+        (ends.flatten()).for_each(|end_ms| *end_ms = until_ms.min(*end_ms));
+        self.take_until(until_ms, naming, collector)
+    }
+
+    /// A marker's timestamp is just before its interval's end, so that a node that returns can
+    /// still write its result at the end.
+    fn take_until(&mut self, until_ms: i64, naming: &Naming, collector: &Collector) -> Vec<Scrape> {
         let absent = collector
             .process
             .takeovers
@@ -77,7 +92,7 @@ impl Others {
         for ((node, _, kind), groups) in &mut self.groups {
             let mut due = BTreeMap::<i64, Vec<GroupKey>>::new();
             for (group, end_ms) in groups {
-                if let Some(end_ms) = end_ms.take_if(|end_ms| *end_ms <= collector.closed_ms()) {
+                if let Some(end_ms) = end_ms.take_if(|end_ms| *end_ms <= until_ms) {
                     due.entry(end_ms).or_default().push(group.clone());
                 }
             }

@@ -13,8 +13,11 @@ use std::collections::{BTreeMap, BTreeSet};
 const REMEMBERED_MS: i64 = 10 * 60_000;
 /// How often to ask which of such nodes are running.
 const POLL_MS: u64 = 500;
-/// A node without targets counts as running until it has been silent for this long.
+/// For gossip, a node without targets is running until it has been silent for this long.
 const SILENT_MS: i64 = 30_000;
+/// How often such a node is asked directly meanwhile. A rollout may replace all who know of its
+/// results before gossip notices a crash.
+const ASK_MS: i64 = 2_000;
 
 /// What a node knows of its results and of the nodes that have had targets.
 #[derive(Debug, Default)]
@@ -25,11 +28,16 @@ pub(super) struct Results {
     has_fenced: bool,
     /// The other nodes that have targets.
     owners: BTreeSet<String>,
+    /// Since when each present or former one has had them.
+    owning_ms: BTreeMap<String, i64>,
     /// The owners that are going to hand all their targets over, each with the time.
     leaving: BTreeMap<String, i64>,
     /// The nodes that have handed all targets over, but have not announced a stop. Their results
     /// end an interval or two later, unless they crash first.
     idle: BTreeMap<String, i64>,
+    /// Those that have stopped answering, each with a time at which it may still have run.
+    unanswering: BTreeMap<String, i64>,
+    asked_ms: i64,
     /// The nodes that have announced a stop, and when. They matter only while they count as
     /// running.
     stopped: BTreeMap<String, i64>,
@@ -71,6 +79,7 @@ impl Results {
     pub(super) fn hear(&mut self, notice: &Notice, now_ms: i64) {
         let node = notice.node();
         self.idle.remove(node);
+        self.unanswering.remove(node);
         // A node that was restarting meanwhile has not seen that the leave was planned.
         let is_running = self.former.get(node).is_some_and(|own| own.1);
         if is_running && self.takeovers.founded_ms == 0 {
@@ -112,6 +121,8 @@ impl Results {
             left.extend(others(at - 1).map(|name| (name, *until_ms)));
         }
         left.retain(|name, left_ms| {
+            // A crash that is dated back to before a node's return takes that out of the timeline.
+            *left_ms = (*left_ms).max(self.owning_ms.get(name).copied().unwrap_or(0));
             let is_planned = self.leaving.get(name).is_some_and(|at_ms| at_ms <= left_ms);
             // For a node that was never seen with targets, it is unknown whether the leave was
             // planned.
@@ -139,8 +150,13 @@ impl Results {
         for name in (begun - 1..views.len()).flat_map(others) {
             self.former.remove(&name);
             self.idle.remove(&name);
+            self.unanswering.remove(&name);
             self.stopped.remove(&name);
         }
+        (self.owning_ms).retain(|it, _| self.owners.contains(it) || self.former.contains_key(it));
+        let members = coming[0].1.members().iter();
+        let new = members.filter(|one| !before.contains(&*one.name));
+        (self.owning_ms).extend(new.map(|one| (one.name.to_string(), one.stage.from_ms)));
         let founded_ms = &mut self.takeovers.founded_ms;
         // The next owners may be agreed before the last ones have stopped.
         if coming[0].1.members().is_empty() && *founded_ms <= now_ms {
@@ -260,6 +276,10 @@ impl Custody {
                 return;
             };
             let runs = |name: &String| members.iter().any(|it| it.is_running && it.name == *name);
+            this.results.unanswering.retain(|name, _| runs(name));
+            this.ask_idle_if_due();
+            let unanswering = this.results.unanswering.clone();
+            let runs = |name: &String| runs(name) && !unanswering.contains_key(name);
             let heard_ms = this.now.unix_ms - SILENT_MS;
             for (name, (left_ms, is_running)) in &mut this.results.former {
                 if std::mem::replace(is_running, runs(name)) && !*is_running {
@@ -268,9 +288,34 @@ impl Custody {
             }
             let silent = Vec::from_iter(this.results.idle.extract_if(.., |name, _| !runs(name)));
             for (name, left_ms) in silent {
+                let heard_ms = *unanswering.get(&name).unwrap_or(&heard_ms);
                 this.end_results_unless_running(name, left_ms.max(heard_ms));
             }
         });
+    }
+
+    /// Most nodes announce their stop before they are asked.
+    fn ask_idle_if_due(&mut self) {
+        let (now_ms, results) = (self.now.unix_ms, &mut self.results);
+        let is_recent = |left_ms: i64| (ASK_MS..SILENT_MS).contains(&(now_ms - left_ms));
+        let idle = (results.idle.iter()).filter(|(_, left_ms)| is_recent(**left_ms));
+        let nodes = BTreeSet::from_iter(idle.chain(&results.unanswering).map(|it| it.0.clone()));
+        if nodes.is_empty() || (0..ASK_MS).contains(&(now_ms - results.asked_ms)) {
+            return;
+        }
+        results.asked_ms = now_ms;
+        for node in nodes {
+            let asked = node.clone();
+            let effect = |ticket| Effect::AskPeer(ticket, asked, Question::MovedLogs);
+            self.cause(effect, move |this, reply| {
+                if !matches!(reply, Reply::Failed) {
+                    this.results.unanswering.remove(&node);
+                } else if this.results.idle.contains_key(&node) {
+                    let answered_ms = now_ms - ASK_MS - POLL_MS as i64;
+                    this.results.unanswering.entry(node).or_insert(answered_ms);
+                }
+            });
+        }
     }
 
     /// In a large cluster, two nodes may not hear of each other for long.
