@@ -50,6 +50,8 @@ struct Known {
     gone_ms: Option<i64>,
     /// Whether the target's handover has arrived, but its assignment has not.
     is_unassigned: bool,
+    /// When the latest such handover arrived.
+    arrived_ms: i64,
     /// By `downsampling_interval`.
     thinnings: Vec<(u64, Thinning)>,
 }
@@ -225,7 +227,7 @@ impl Intake {
             (known.standing, known.usual_for) = (Standing::First, None);
         }
         if !is_assigned {
-            (known.is_unassigned, known.gone_ms) = (true, None);
+            (known.is_unassigned, known.arrived_ms, known.gone_ms) = (true, now_ms, None);
             self.unassigned.push_back((key, now_ms));
         }
         self.note(key, &note, log, now_ms);
@@ -243,8 +245,9 @@ impl Intake {
     #[inline]
     pub fn expire(&mut self, log: &mut ShardLog, now_ms: i64) {
         let is_due = |(_, at_ms): &mut (u64, i64)| at_ms.abs_diff(now_ms) >= UNASSIGNED_MS as u64;
-        while let Some((key, _)) = self.unassigned.pop_front_if(is_due) {
-            if self.targets.get(&key).is_some_and(|own| own.is_unassigned) {
+        while let Some((key, at_ms)) = self.unassigned.pop_front_if(is_due) {
+            let is_its = |own: &Known| own.is_unassigned && own.arrived_ms == at_ms;
+            if self.targets.get(&key).is_some_and(is_its) {
                 self.give_up(key, log, now_ms);
             }
         }
