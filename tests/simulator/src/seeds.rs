@@ -29,6 +29,9 @@ pub(crate) struct Seeds {
     /// Simulate a week with 100 replaced nodes and an outage of 48 hours.
     #[arg(long, conflicts_with_all = ["shaped", "long"])]
     week: bool,
+    /// Run only the seeds whose faults have all these words, as in `Join,RestartAll`.
+    #[arg(long, value_delimiter = ',', conflicts_with_all = ["long", "week"])]
+    with: Vec<String>,
     /// Print all that the nodes did.
     #[arg(long)]
     verbose: bool,
@@ -39,6 +42,9 @@ impl Seeds {
         let threads = self.threads.or(std::thread::available_parallelism().ok());
         let threads = threads.map_or(1, NonZeroUsize::get);
         let seeds = u64::from(self.seed)..u64::from(self.seed) + u64::from(self.seeds);
+        let seeds = seeds.filter(|seed| {
+            (self.with.iter()).all(|word| drill::faults_of(*seed).contains(word.as_str()))
+        });
         let run = if self.shaped {
             drill::run_shaped
         } else if self.week {
@@ -91,7 +97,8 @@ impl Seeds {
         };
         let mut is_too_often = false;
         for (limit, seeds) in limits {
-            if seeds.len() > limit.runs_max(mode, outcomes.len()) {
+            // The ceilings are shares of all seeds.
+            if self.with.is_empty() && seeds.len() > limit.runs_max(mode, outcomes.len()) {
                 is_too_often = true;
                 text += "too often: ";
             }

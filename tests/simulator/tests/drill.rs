@@ -14,63 +14,67 @@ const RARE: &[u64] = &[
     12000890,  // A node resumes just as its peers take over, and both count missed slots.
     12001298,  // A target is removed while its node is paused.
     12001423,  // New labels hold for a moment, in which their owner has found nothing.
+    20002099,  // A node is removed while all are stopped with their backlogs.
     188568850, // A removed target is lent to one node twice, and moves on.
 ];
 
 const RARE_SHAPED: &[u64] = &[
-    285,     // A removed target with timestamps of its own is revived on another node.
-    621,     // A node that keeps crashing hands over targets that it has not scraped again.
-    990,     // It reads the first scrape of a target from its log.
-    1655,    // An old series shows again in a target that has come without a handover.
-    1894,    // The same after a restart of all nodes.
-    645,     // All nodes are killed, and one never returns.
-    1846,    // All stop, and one never returns.
-    4176,    // All stop, and one cannot save its checkpoint.
-    771,     // A node that joins ends the results of a paused one.
-    1033,    // The markers for a dead node wait in several tenants.
-    2813,    // A node is killed just after a handover.
-    3143,    // It has handed all its targets over.
-    1139,    // A sample that waits for `dedup_interval` passes through a third node.
-    2550,    // A handover is passed on by the node that then gets the target.
-    4323,    // A node hands over a target that it has had long before.
-    7533,    // A target's next owner changes during its handover.
-    5380,    // A node restarts twice, and has lost its targets the first time.
-    2144,    // A disk has room again, and records that the rules have read are rewritten.
-    3510,    // A paused node's late handover must not make downsampling send more.
-    7906,    // A node leaves while another restarts.
-    8820,    // A node leaves with a handover whose target it has not got.
-    465,     // A target is removed during its handover.
-    126,     // All stop, and the first that is back hands on targets whose inputs it still lacks.
-    252,     // The next owner scrapes while the last ones are stopping.
-    2947,    // The next owners are agreed while the last one is stopping.
-    3091,    // All stop between a handover and the next scrape.
-    4442,    // All stop, and a target's first input appears meanwhile.
-    6848,    // A node is to hand over a target that it has kept, and that another scrapes.
-    8338,    // One of the last owners stops late, and gives up its disk.
-    6,       // Series appear in targets with new labels.
-    547,     // A handed-over target is ended without a scrape.
-    7568,    // A node that was killed as all stopped goes on with targets that others have kept.
-    6524,    // A node is killed while scrapes wait for their inputs.
-    8333,    // A node that was killed long before returns when all have stopped.
-    11609,   // So does a paused one.
-    8168,    // All are killed, and a new node is among the first to start.
-    6098,    // A job's old labels return after one slot, and handovers come back early or late.
-    17477,   // The only owner gives up its jobs before the next ones begin.
-    20459,   // A handed-over target is ended without a scrape, and revived much later.
-    1393,    // Targets with new labels move on while a node that has left is still being asked.
-    1618,    // A removed target is revived before its markers are due.
-    20045,   // A handover arrives just after its change of settings has been called off.
-    7485,    // A node whose last inputs have left closes several intervals at once.
-    7587,    // A node leaves just as a new target begins to wait.
-    9507,    // A node steps back while another restarts.
-    4058,    // A value that waits for `dedup_interval` is handed to a node that crashes.
-    4701,    // The second copy of a handover ends a target that is being removed.
-    8710,    // A handover is passed on just after the end of an interval.
-    4549,    // The only peer with the new labels has found no targets.
-    6783,    // A handover goes astray some time after a pause.
-    8997,    // All stop while a new target waits for a restarted node that has logged nothing.
-    7000,    // Some time after a kill, targets come back before their next owner has had a slot.
-    6808478, // A target comes back to the node that gave its inputs to one that crashed.
+    285,       // A removed target with timestamps of its own is revived on another node.
+    621,       // A node that keeps crashing hands over targets that it has not scraped again.
+    990,       // It reads the first scrape of a target from its log.
+    1655,      // An old series shows again in a target that has come without a handover.
+    1894,      // The same after a restart of all nodes.
+    645,       // All nodes are killed, and one never returns.
+    1846,      // All stop, and one never returns.
+    4176,      // All stop, and one cannot save its checkpoint.
+    771,       // A node that joins ends the results of a paused one.
+    1033,      // The markers for a dead node wait in several tenants.
+    2813,      // A node is killed just after a handover.
+    3143,      // It has handed all its targets over.
+    1139,      // A sample that waits for `dedup_interval` passes through a third node.
+    2550,      // A handover is passed on by the node that then gets the target.
+    4323,      // A node hands over a target that it has had long before.
+    7533,      // A target's next owner changes during its handover.
+    5380,      // A node restarts twice, and has lost its targets the first time.
+    2144,      // A disk has room again, and records that the rules have read are rewritten.
+    3510,      // A paused node's late handover must not make downsampling send more.
+    7906,      // A node leaves while another restarts.
+    8820,      // A node leaves with a handover whose target it has not got.
+    465,       // A target is removed during its handover.
+    126,       // All stop, and the first that is back hands on targets whose inputs it still lacks.
+    252,       // The next owner scrapes while the last ones are stopping.
+    2947,      // The next owners are agreed while the last one is stopping.
+    3091,      // All stop between a handover and the next scrape.
+    4442,      // All stop, and a target's first input appears meanwhile.
+    6848,      // A node is to hand over a target that it has kept, and that another scrapes.
+    8338,      // One of the last owners stops late, and gives up its disk.
+    6,         // Series appear in targets with new labels.
+    547,       // A handed-over target is ended without a scrape.
+    7568,      // A node that was killed as all stopped goes on with targets that others have kept.
+    6524,      // A node is killed while scrapes wait for their inputs.
+    8333,      // A node that was killed long before returns when all have stopped.
+    11609,     // So does a paused one.
+    8168,      // All are killed, and a new node is among the first to start.
+    6098,      // A job's old labels return after one slot, and handovers come back early or late.
+    17477,     // The only owner gives up its jobs before the next ones begin.
+    20459,     // A handed-over target is ended without a scrape, and revived much later.
+    1393,      // Targets with new labels move on while a node that has left is still being asked.
+    1618,      // A removed target is revived before its markers are due.
+    20045,     // A handover arrives just after its change of settings has been called off.
+    7485,      // A node whose last inputs have left closes several intervals at once.
+    7587,      // A node leaves just as a new target begins to wait.
+    9507,      // A node steps back while another restarts.
+    4058,      // A value that waits for `dedup_interval` is handed to a node that crashes.
+    4701,      // The second copy of a handover ends a target that is being removed.
+    8710,      // A handover is passed on just after the end of an interval.
+    4549,      // The only peer with the new labels has found no targets.
+    6783,      // A handover goes astray some time after a pause.
+    8997,      // All stop while a new target waits for a restarted node that has logged nothing.
+    7000,      // Some time after a kill, targets come back before their next owner has had a slot.
+    6808478,   // A target comes back to the node that gave its inputs to one that crashed.
+    20000201,  // A node is paused just as it gets its targets back after a restart.
+    20000286,  // A target is handed twice to a node that does not get it.
+    234708552, // A node is killed just after its leave, and its peers get empty disks.
 ];
 
 #[test]

@@ -109,6 +109,13 @@ struct Drill {
     story: Option<String>,
 }
 
+/// The faults of `run` and `run_shaped`, in the words of a failure's first line.
+pub fn faults_of(seed: u64) -> String {
+    let faults = plan::plan(&mut Random::new(seed));
+    let reload = plan::reload(&faults, &mut Random::new(!seed));
+    Vec::from_iter(faults.iter().chain(&reload).map(Fault::to_string)).join(", ")
+}
+
 /// Runs the faults of one seed. With `tells`, the outcome lists all that the nodes did.
 pub fn run(seed: u64, tells: bool) -> Outcome {
     let mut drill = Drill::new(seed, tells);

@@ -224,6 +224,8 @@ impl Drill {
                 self.books.destroy(folder.records, End::DiskLost);
             } else if node.not_adopted.contains(&log) {
                 self.books.destroy(folder.records, End::NotAdopted);
+            }
+            if node.not_adopted.contains(&log) {
                 self.forgets
                     .push((node.name.clone(), self.now_ms + 15 * SECOND));
             }
