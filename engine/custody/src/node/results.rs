@@ -2,6 +2,7 @@
 //! gone without ending theirs.
 
 use super::Custody;
+use crate::arrivals::RECENT_MS;
 use crate::effects::{Effect, Reply};
 use crate::protocol::{Notice, Question};
 use ringscrape_aggregation::Takeovers;
@@ -234,10 +235,15 @@ impl Custody {
     }
 
     /// Whether another node has owned a target's place recently, and so may have scraped it.
-    pub fn had_other_owner(&self, job: JobId, placement: &PlacementKey) -> bool {
-        self.arrivals
-            .recent_owners(job, placement)
-            .any(|owner| owner != self.me)
+    pub fn had_other_owner(&self, job: JobId, placement: &PlacementKey, now: Now) -> bool {
+        // After a stop of all nodes, the earlier owners are unknown.
+        let Takeovers {
+            had_peers,
+            founded_ms,
+            ..
+        } = self.results.takeovers;
+        had_peers && founded_ms > now.unix_ms - RECENT_MS
+            || (self.arrivals.recent_owners(job, placement)).any(|owner| owner != self.me)
     }
 
     /// An earlier run may have given a log with results away, and lost its disk. So the results of

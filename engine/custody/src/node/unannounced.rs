@@ -225,6 +225,15 @@ impl Custody {
         self.close_gate(found, Self::with_backlogs);
     }
 
+    /// Makes these targets wait for what `node` has logged so far, unless it does not answer.
+    pub(super) fn hold_for_running(&mut self, keys: Vec<u64>, node: String) {
+        let found = Unannounced {
+            by_owner: [(node, (0, keys))].into(),
+            ..Unannounced::default()
+        };
+        self.close_gate(found, |this, then| then(this, Logs::new()));
+    }
+
     pub(super) fn hold_for_all_logs(&mut self, moved: Vec<u64>) {
         let found = Unannounced {
             moved,

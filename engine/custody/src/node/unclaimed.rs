@@ -6,7 +6,7 @@
 //! found it becomes its owner, and that node counts the scrapes that were missed meanwhile.
 
 use super::Custody;
-use crate::catalog::{Catalog, Lent, Scrapes, keys_and_jobs};
+use crate::catalog::{Catalog, Lent, Scrapes, keys, keys_and_jobs};
 use crate::effects::{Effect, Reply, ShardNews};
 use crate::protocol::{Passage, Source};
 use ringscrape_aggregation::passed_on;
@@ -233,6 +233,10 @@ impl Custody {
                 Verdict::Ended if !jobs.is_in_use(scrape.target.key) => ended.push(scrape),
                 Verdict::Ended | Verdict::Dropped => {}
             }
+        }
+        // If the move has been called off, the previous owner may have scraped them again.
+        if (timeline.view_at(self.now.unix_ms).index_of(&batch.from)).is_some() {
+            self.hold_for_running(keys(&ended), batch.from.clone());
         }
         self.end_series(ended, jobs);
         for (owner, scrapes) in by_owner {

@@ -147,10 +147,10 @@ impl Clustering {
     /// before the shards get them.
     pub(in crate::control) async fn expect(&self, changes: &mut [Change], jobs: &Jobs) {
         let has_more = jobs.is_unfinished();
-        self.serving.custodian.with(|custody, _| {
+        self.serving.custodian.with(|custody, now| {
             for one in changes.iter_mut().flatten().flat_map(|(_, added)| added) {
                 one.is_new =
-                    one.is_new && !custody.had_other_owner(one.target.job, &one.target.spot);
+                    one.is_new && !custody.had_other_owner(one.target.job, &one.target.spot, now);
             }
         });
         let all = || changes.iter().flatten();

@@ -92,9 +92,10 @@ impl Drill {
             is_after_crash: own.after_crash,
         });
         self.on_custody(id, |it, now| it.assign(removed, added, false, now));
-        let custody = &self.nodes[id].custody;
+        let (custody, now) = (&self.nodes[id].custody, now(self.now_ms));
         let added = Vec::from_iter(change.added.into_iter().map(|(it, own)| {
-            let is_new = are_new && !custody.had_other_owner(job_id(it.job()), &it.placement());
+            let is_new =
+                are_new && !custody.had_other_owner(job_id(it.job()), &it.placement(), now);
             (it, (own, is_new))
         }));
         self.on_shard(id, |shard, io| {
