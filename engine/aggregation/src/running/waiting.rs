@@ -291,7 +291,8 @@ impl Running {
         parcels
     }
 
-    /// Whether a promise is open, or has been kept too recently for its owner to have asked.
+    /// Whether a promise by or to this node is open, or has been kept too recently for its owner to
+    /// have asked.
     pub(crate) fn owes_inputs(&self, now_ms: i64) -> bool {
         let Waiting {
             targets,
@@ -301,7 +302,7 @@ impl Running {
         } = &self.waiting;
         let mut kept = given.iter().filter(|(want, _)| want.is_promised());
         !due.is_empty()
-            || targets.values().any(|own| own.promise().is_some())
+            || (targets.values()).any(|own| own.want.is_promised() || own.promise().is_some())
             || kept.any(|(_, (_, at_ms))| now_ms.abs_diff(*at_ms) < NOTICE_MS as u64)
     }
 
