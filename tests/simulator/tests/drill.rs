@@ -74,6 +74,13 @@ const RARE_SHAPED: &[u64] = &[
     6808478,   // A target comes back to the node that gave its inputs to one that crashed.
     20000201,  // A node is paused just as it gets its targets back after a restart.
     20000286,  // A target is handed twice to a node that does not get it.
+    20000988,  // A removed target without markers has the value 0.
+    20001069,  // A removed target is ended while its previous owner scrapes it again.
+    20001652,  // After a restart of all, a node is late to find a target that another has had.
+    20002099,  // A node leaves for good just after a restart of all.
+    31001361,  // A node leaves while it waits for promised inputs.
+    31001965,  // Two peers with the new labels have not found the targets.
+    31003114,  // Former labels return after the node that ended them has left.
     234708552, // A node is killed just after its leave, and its peers get empty disks.
 ];
 

@@ -34,7 +34,7 @@ pub enum Limit {
     TakeoverWithoutDiscovery,
     /// A new target's owner has not found it, so no node counts its missed slots.
     NewTargetUnseen,
-    /// A node with late discovery scrapes a removed target that had another owner.
+    /// Late discovery or former labels bring back a removed target that had another owner.
     RemovedTargetRevived,
     /// A sick node is restarted, and takes targets until it has noticed again.
     SicknessForgotten,

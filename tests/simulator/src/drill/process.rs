@@ -276,10 +276,9 @@ impl Drill {
                 self.kill(id);
                 if self.nodes[id].is_disk_discarded {
                     self.lose_disk(id, false);
-                    if self.all_stopped().contains(&now_ms) {
-                        let stop = self.books.stops.iter().rfind(|it| it.0 == id);
-                        self.books.inputs_lost.extend(stop);
-                    }
+                    let stop = self.books.stops.iter().rfind(|it| it.0 == id);
+                    let stop = stop.filter(|it| self.all_stopped().contains(&it.1));
+                    self.books.inputs_lost.extend(stop);
                 }
             }
             Phase::Off | Phase::Running | Phase::Departing(Some(_)) => {}

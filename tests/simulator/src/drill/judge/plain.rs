@@ -123,10 +123,12 @@ impl<'a> Group<'a> {
     }
 
     /// The part of `sum` that a node may have forgotten.
-    pub(super) fn orphaned(&self, end_ms: Ms) -> f64 {
+    pub(super) fn orphaned(&self, end_ms: Ms) -> Option<f64> {
         let inputs = self.inputs.iter().map(|(input, _)| input);
         let orphans = inputs.filter(|one| one.orphaned_ms.is_some_and(|at_ms| at_ms <= end_ms));
-        orphans.filter_map(|one| one.latest(end_ms)).sum()
+        orphans
+            .filter_map(|one| one.latest(end_ms))
+            .reduce(|a, b| a + b)
     }
 
     /// The first values in an interval that a node cannot tell from those of old series, and why.

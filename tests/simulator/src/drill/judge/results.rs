@@ -169,6 +169,14 @@ impl Drill {
         !scrape.continues && removed_ms.is_some_and(|at_ms| at_ms <= scrape.timestamp_ms)
     }
 
+    /// Whether a target has new labels, and two of the peers that could confirm it are blind.
+    fn is_unconfirmed(&self, scrape: &Record) -> bool {
+        let blind = self.blind(scrape.target.instance).filter(|one| {
+            one.node != Some(scrape.node) && (one.from_ms..one.to_ms).contains(&scrape.logged_ms)
+        });
+        scrape.target.is_relabelled && !scrape.continues && blind.count() > 1
+    }
+
     /// Whether the node with the record before a scrape has stopped before it could be asked.
     fn follows_stop(&self, records: &[&Record], scrape: &Record) -> bool {
         let last = records
@@ -210,7 +218,7 @@ impl Drill {
             for index in 1..scrapes.len() {
                 let limit = if self.has_lost_past(scrapes[index - 1].timestamp_ms, scrapes[index]) {
                     Limit::ResultsAfterCrash
-                } else if self.is_revived(scrapes[index])
+                } else if (self.is_revived(scrapes[index]) || follows_end(records, scrapes[index]))
                     && self.follows_stop(records, scrapes[index])
                 {
                     Limit::RemovedTargetRevived
@@ -435,6 +443,12 @@ impl Drill {
     }
 }
 
+/// Whether a scrape is the first after its target's staleness markers, as when old labels return.
+fn follows_end(records: &[&Record], scrape: &Record) -> bool {
+    let last = (records.iter()).rfind(|one| one.timestamp_ms < scrape.timestamp_ms);
+    last.is_some_and(|one| one.samples == 0)
+}
+
 fn is_increase(output: Output) -> bool {
     use Output::*;
     matches!(
@@ -511,17 +525,13 @@ impl Series<'_> {
             _ if values.len() > 1 || output == Last && group.has_tie(end_ms) => return None,
             _ => values.first().copied(),
         };
-        let orphaned = if output == Sum {
-            group.orphaned(end_ms)
-        } else {
-            0.0
-        };
+        let orphaned = (output == Sum).then(|| group.orphaned(end_ms)).flatten();
         let is_right = match (found, expected) {
             (Some(found), Some(expected)) => {
                 let error = 1e-6 * expected.abs().clamp(1.0, 1e5);
-                (expected - orphaned - error..=expected + error).contains(&found)
+                (expected - orphaned.unwrap_or(0.0) - error..=expected + error).contains(&found)
             }
-            (None, Some(expected)) => orphaned > 0.0 && expected == orphaned,
+            (None, Some(expected)) => orphaned == Some(expected),
             (found, None) => found.is_none(),
         };
         (!is_right).then_some((found, expected))
@@ -550,7 +560,8 @@ fn input_of(drill: &Drill, records: &[&Record], name: usize) -> Input {
                 .or(is_after_crash.then_some(Limit::ResultsAfterCrash)))
             .or(drill
                 .is_revived(record)
-                .then_some(Limit::RemovedTargetRevived));
+                .then_some(Limit::RemovedTargetRevived))
+            .or(drill.is_unconfirmed(record).then_some(Limit::BlindWitness));
         }
         if record.samples & bit != 0 {
             input.is_new |= input.points.is_empty() && (has_succeeded || record.is_new);
