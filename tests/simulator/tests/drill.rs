@@ -81,6 +81,8 @@ const RARE_SHAPED: &[u64] = &[
     31001361,  // A node leaves while it waits for promised inputs.
     31001965,  // Two peers with the new labels have not found the targets.
     31003114,  // Former labels return after the node that ended them has left.
+    32002828,  // Two clusters are founded, and merge at once.
+    32004383,  // A node revives a target of one that has left, and is killed 28 s later.
     234708552, // A node is killed just after its leave, and its peers get empty disks.
 ];
 

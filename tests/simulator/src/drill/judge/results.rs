@@ -106,7 +106,12 @@ impl Drill {
                 self.check_downsampling(shaping, records, database, watch);
             }
         }
-        for ((_, labels), node, at_ms, bits) in &database.refused {
+        for (name @ (_, labels), node, at_ms, bits) in &database.refused {
+            // Two nodes may each found a cluster, and scrape the same slots until those merge.
+            let raw = database.series.get(name).and_then(|it| it.get(""));
+            if *at_ms < START_MS + WARM_MS && raw.is_some_and(|it| it.contains_key(at_ms)) {
+                continue;
+            }
             if *bits == STALE_NAN_BITS && node.is_empty() && self.has_come_back(labels, *at_ms) {
                 continue;
             }
