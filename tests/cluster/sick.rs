@@ -320,6 +320,33 @@ fn all_nodes_may_restart_during_an_outage() {
     bed.wait_arrived(restarted..bed.scrapes());
 }
 
+#[test]
+fn a_new_node_may_be_the_first_after_all_have_stopped_in_an_outage() {
+    let Some(mut bed) = Bed::new() else {
+        return;
+    };
+    bed.cut(&NAMES);
+    bed.start(0);
+    bed.wait_rounds(3);
+    // A stop cancels the scrapes that are running.
+    let written = bed.scrapes();
+    bed.wait_rounds(1);
+    bed.nodes[0].signal(libc::SIGTERM);
+    bed.nodes[0].wait_stopped();
+    let stopped = bed.scrapes();
+    bed.start(1);
+    bed.wait_rounds(6);
+    bed.start(0);
+    bed.wait_rounds(1);
+    bed.cut(&["a"]);
+    bed.wait_rounds(4);
+    bed.cut(&[]);
+    bed.wait_arrived(0..written);
+    bed.wait_arrived(stopped..bed.scrapes());
+    let unaccounted = "ringscrape_remote_storage_unaccounted_samples";
+    assert_eq!(bed.nodes[1].metric(unaccounted, &[]), 0.0);
+}
+
 /// Restarts the nodes in turn with empty disks, and with `from` replaced in their configuration.
 /// Only restarted nodes reach the receiver.
 fn repair_by_rollout(from: &str, to: &str) {

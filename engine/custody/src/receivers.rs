@@ -13,6 +13,8 @@ const DOWN_AFTER_MS: i64 = 2_000;
 const OUTDATED_AFTER_MS: i64 = 120_000;
 /// An endpoint with less lag is not behind.
 pub(crate) const USUAL_LAG_MS: i64 = 10_000;
+/// A target is first scraped within this time, since longer intervals would leave gaps in queries.
+const FIRST_SAMPLE_MS: i64 = 5 * 60_000;
 
 fn is_outage(answer: &LastAnswer) -> bool {
     matches!(answer.status, 0 | 401..=405 | 500..)
@@ -34,6 +36,18 @@ pub(crate) fn has_trouble(shards: &[ShardState], since_ms: i64) -> bool {
     let mut errors = (shards.iter().flat_map(|one| &one.endpoints)).flat_map(|it| &it.error);
     errors.any(|one| is_retried(one) && one.at_ms > since_ms.max(one.since_ms + DOWN_AFTER_MS - 1))
         || shards.iter().any(|one| !one.behind.is_empty())
+}
+
+/// Whether an endpoint or a tenant may have taken none of the samples since `since_ms`.
+pub(crate) fn has_unsent_start(shards: &[ShardState], since_ms: i64, now_ms: i64) -> bool {
+    let mut parts = shards.iter().flat_map(|one| &one.endpoints);
+    parts.any(|one| {
+        let oldest_ms = one.stats.timestamp_ms_oldest_pending.unwrap_or(now_ms);
+        match one.stats.samples_sent {
+            0 => oldest_ms < since_ms + FIRST_SAMPLE_MS,
+            _ => oldest_ms < since_ms + USUAL_LAG_MS && one.error.as_ref().is_some_and(is_retried),
+        }
+    })
 }
 
 /// The latest response on any shard, for each endpoint that has a shard with `is_chosen`.

@@ -15,6 +15,8 @@ const RARE: &[u64] = &[
     12001298,  // A target is removed while its node is paused.
     12001423,  // New labels hold for a moment, in which their owner has found nothing.
     20002099,  // A node is removed while all are stopped with their backlogs.
+    30009222,  // A new node founds the cluster in an outage, before the killed ones return.
+    30012198,  // The same, while only some requests fail.
     188568850, // A removed target is lent to one node twice, and moves on.
 ];
 

@@ -114,8 +114,9 @@ pub struct Custody {
     /// The rest of the probation for the `kept` targets, if other targets have moved during it.
     probation_of_kept: Option<unannounced::Probation>,
     kept: BTreeSet<u64>,
-    /// The id of the fences that this run has closed as a first owner.
+    /// When this run has last become a first owner, as the id of a fence, and where in its log.
     first_fences: Option<u64>,
+    first_place: Option<unannounced::Place>,
     /// When this run began, if the previous one ended in an outage.
     troubled_ms: Option<i64>,
     logs: BTreeMap<LogId, Log>,
@@ -179,6 +180,7 @@ impl Custody {
             probation_of_kept: None,
             kept: BTreeSet::new(),
             first_fences: None,
+            first_place: None,
             troubled_ms: was_in_outage.then_some(now.unix_ms),
             logs: BTreeMap::new(),
             adoptions: BTreeMap::new(),

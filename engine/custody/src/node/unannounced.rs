@@ -8,7 +8,7 @@ use super::{Custody, OWN};
 use crate::arrivals::{Assigned, Peers, RECENT_MS, Unannounced};
 use crate::effects::{Effect, Reply, ShardQuestion};
 use crate::fences::{Fence, Targets};
-use crate::marks::{id_at, number_of};
+use crate::marks::{id_at, number_of, time_of};
 use crate::protocol::{LogId, Notice, Source};
 use crate::receivers::{self, USUAL_LAG_MS};
 use ringscrape_cluster::{Now, Timeline};
@@ -28,7 +28,7 @@ type Logs = BTreeMap<Source, u64>;
 type WithLogs = Box<dyn FnOnce(&mut Custody, Logs) + Send>;
 
 /// The id and the position of fences that are to be closed.
-type Place = (u64, Arc<[Position]>);
+pub(super) type Place = (u64, Arc<[Position]>);
 
 /// The gate of a node that has resumed after a crash.
 pub(super) struct Probation {
@@ -53,7 +53,7 @@ impl Custody {
         let known = self.peers(now);
         let is_first_owner = self.arrivals.set_timeline(timeline.clone(), now.unix_ms);
         if is_first_owner {
-            self.first_fences = Some(id_at(now.unix_ms));
+            (self.first_fences, self.first_place) = (Some(id_at(now.unix_ms)), None);
             self.follow_all(now);
         } else {
             self.follow_newcomers(&known, now);
@@ -61,29 +61,31 @@ impl Custody {
         self.follow_results(&timeline, is_first_owner, now);
     }
 
-    /// A first owner with a new disk knows only the nodes that were running at its start. While it
-    /// waits for those, it also waits for each that returns with a log from before.
+    /// A first owner with a new disk knows only the nodes that were running at its start. Until its
+    /// first samples are sent, it also waits for each that returns with a log from before.
     fn follow_newcomers(&mut self, known: &Peers, now: Now) {
         self.now = now;
         let mut new = self.peers(now);
         new.retain(|node, _| !known.contains_key(node));
-        if new.is_empty() || self.first_place().is_none() {
+        let Some(place) = self.first_place.clone().filter(|_| !new.is_empty()) else {
             return;
-        }
-        self.with_all_logs(move |this, logs| {
-            let Some(place) = this.first_place() else {
-                return;
-            };
+        };
+        let (id, since_ms) = (place.0, time_of(place.0).unwrap_or(0) as i64);
+        let close = move |this: &mut Self, logs: Logs| {
             for log in logs.into_iter().filter(|it| new.contains_key(&it.0.node)) {
                 this.close_at(&OWN, &place, log, this.by_shard(&[EVERY_TARGET]), true);
             }
+        };
+        if (self.logs[&OWN].fences.iter()).any(|one| one.id == id && one.is_for_all()) {
+            return self.with_all_logs(close);
+        }
+        self.ask_shards(&OWN, ShardQuestion::Behind(since_ms), move |this, reply| {
+            if let Reply::ShardStates(shards) = reply
+                && receivers::has_unsent_start(&shards, since_ms, this.now.unix_ms)
+            {
+                this.with_all_logs(close);
+            }
         });
-    }
-
-    fn first_place(&self) -> Option<Place> {
-        let mut own = self.logs[&OWN].fences.iter();
-        let first = own.find(|one| Some(one.id) == self.first_fences && one.is_for_all())?;
-        Some((first.id, first.from.clone()?))
     }
 
     /// Takes note of a change of this node's targets, or of a part if it `has_more`. Each removed
@@ -260,6 +262,9 @@ impl Custody {
         };
         self.ask_shards(&OWN, hold, move |this, reply| {
             let place = (id, this.positions_in(reply));
+            if this.first_fences == Some(id) {
+                this.first_place.get_or_insert(place.clone());
+            }
             let replace = move |this: &mut Self, logs| this.replace_gate(fence, place, found, logs);
             with_logs(this, Box::new(replace));
         });

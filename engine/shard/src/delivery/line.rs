@@ -47,6 +47,13 @@ impl Line {
         self.answers.insert(0, channel.answers);
     }
 
+    /// The same channels for new queues. Responses to the old ones are ignored.
+    pub(super) fn emptied(mut self) -> Self {
+        self.unsent.clear();
+        self.origins.clear();
+        self
+    }
+
     /// How many requests the queue of `log` may have in flight, beside those of the others.
     pub(super) fn allowance_for(&self, log: LogIndex) -> u32 {
         let others = self.origins.values().filter(|(other, _)| *other != log);

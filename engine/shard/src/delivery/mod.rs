@@ -28,6 +28,7 @@ use crate::interface::{FromShard, Link, ShardIndex};
 use crate::log::{ledger::Ledger, resting::doubt_end, shard_dir};
 use feeder::Feeder;
 use fence::Fence;
+use line::Line;
 use notices::Notices;
 use old_logs::OldShardLogs;
 use outlet::Outlet;
@@ -261,19 +262,11 @@ impl Delivery {
                     outlet
                 }
                 (None, Some(channel)) => {
-                    let place = (&*self.site.dir, log.cursors_mut(), self.site.run_start);
-                    let Some(mut live) = self.site.feeder(&link.endpoint, link.form, place, now)
-                    else {
-                        continue;
-                    };
-                    live.join(&self.site.commons.fronts, log.segments(), now);
-                    live.queue.share_with(&self.equal_endpoints);
-                    let mut outlet = Outlet::new(link.endpoint.clone(), live, channel, link.form);
-                    (self.site.fences.iter()).for_each(|(id, fence)| outlet.hold(*id, fence));
-                    outlet.ledger =
-                        Ledger::new(outlet.left(log, &self.old_logs).samples, log.end());
-                    (outlet.ledger).add_recovered(log.cursors_mut().take_backlog(identity));
-                    outlet
+                    let line = Line::new(channel, link.endpoint.queue.requests_in_flight_min);
+                    match self.open_outlet(&link.endpoint, (line, link.form), log, now) {
+                        Some(outlet) => outlet,
+                        None => continue,
+                    }
                 }
                 (None, None) => {
                     error!(
@@ -305,6 +298,25 @@ impl Delivery {
                 log.cursors_mut().let_go(identity);
             }
         }
+    }
+
+    /// Makes queues that begin at the endpoint's cursor.
+    fn open_outlet(
+        &self,
+        endpoint: &Arc<Endpoint>,
+        (line, form): (Line, Option<Form>),
+        log: &mut ShardLog,
+        now: Now,
+    ) -> Option<Outlet> {
+        let place = (&*self.site.dir, log.cursors_mut(), self.site.run_start);
+        let mut live = self.site.feeder(endpoint, form, place, now)?;
+        live.join(&self.site.commons.fronts, log.segments(), now);
+        live.queue.share_with(&self.equal_endpoints);
+        let mut outlet = Outlet::new(endpoint.clone(), live, line, form);
+        (self.site.fences.iter()).for_each(|(id, fence)| outlet.hold(*id, fence));
+        outlet.ledger = Ledger::new(outlet.left(log, &self.old_logs).samples, log.end());
+        (outlet.ledger).add_recovered(log.cursors_mut().take_backlog(&endpoint.identity));
+        Some(outlet)
     }
 
     /// Each endpoint's size and age limits.
@@ -346,6 +358,9 @@ impl Delivery {
         for outlet in &mut self.outlets {
             let logs = (&mut *log, &mut self.old_logs);
             wake_at_ms = wake_at_ms.min(outlet.poll(&self.site, logs, next_record_ms, now));
+        }
+        if self.take_back_unfenced(log, now) {
+            wake_at_ms = now.monotonic_ms;
         }
         self.opening.take_if(|_| {
             let is_open = |outlet: &Outlet| !outlet.awaits_opening(&self.old_logs);

@@ -44,9 +44,45 @@ impl Delivery {
             lacking: None,
             is_applied: false,
         };
-        (self.outlets.iter_mut()).for_each(|outlet| outlet.hold(handover, &fence));
+        let stops_all =
+            |it: &Fence| *it.live_targets == [EVERY_TARGET] && it.live_from <= live_from;
+        let mut earlier = self.site.fences.iter();
+        let gate = earlier.find(|(_, it)| stops_all(it) && it.lacking.is_none());
+        for outlet in &mut self.outlets {
+            outlet.hold(handover, &fence);
+            let is_late =
+                live_from < log.end() && gate.is_none_or(|it| outlet.late_fences.contains(it.0));
+            (outlet.late_fences).extend((is_late && stops_all(&fence)).then_some(handover));
+        }
         self.site.fences.insert(handover, fence);
         live_from
+    }
+
+    /// Replaces a queue whose failed requests have passed a late fence. They would overtake a whole
+    /// backlog once the receiver is back. Returns whether there was one.
+    pub(super) fn take_back_unfenced(&mut self, log: &mut ShardLog, now: Now) -> bool {
+        let Some(index) = self.outlets.iter_mut().position(|one| {
+            (one.late_fences).retain(|id| self.site.fences.contains_key(id));
+            (one.late_fences.iter()).any(|id| one.live.queue.repeats_past(*id))
+        }) else {
+            return false;
+        };
+        let mut counters = self.final_counters(log, now);
+        let old = self.outlets.remove(index);
+        (self.earlier).extend(counters.remove_entry(&old.endpoint.identity));
+        self.skipped += old.segments_missing();
+        drop((old.live, old.sealed));
+        let new = self.open_outlet(&old.endpoint, (old.line.emptied(), old.form), log, now);
+        let mut new = new.expect("BUG: an endpoint with a queue has no cursor");
+        new.configure(
+            (old.endpoint, old.former),
+            &self.site,
+            (log, &self.old_logs),
+            now,
+        );
+        self.outlets.insert(index, new);
+        (self.site.fences.values_mut()).for_each(|one| one.is_applied = false);
+        true
     }
 
     /// Releases the records held back for a handover, for all endpoints and tenants except those in

@@ -5,7 +5,6 @@ use super::fence::{BEYOND, Fence, position_in};
 use super::line::{Line, LogIndex};
 use super::old_logs::OldShardLogs;
 use super::{Site, notices, routing, totals};
-use crate::interface::Channel;
 use crate::log::ledger::{Ledger, Standing};
 use ringscrape_config::Endpoint;
 use ringscrape_model::routing::split_backlog;
@@ -51,7 +50,9 @@ pub(super) struct Outlet {
     /// The counters of their queues.
     finished: (QueueStats, RoutingStats),
     segments_missed: u64,
-    form: Option<Form>,
+    pub(super) form: Option<Form>,
+    /// The fences for all targets that were closed when the queue may have read past them.
+    pub(super) late_fences: Vec<u64>,
     /// Before this position in the live log, records are sent even if they were logged for other
     /// endpoints (`start_at: oldest`).
     backfill_until: Option<Position>,
@@ -64,11 +65,12 @@ impl Outlet {
     pub(super) fn new(
         endpoint: Arc<Endpoint>,
         live: Feeder,
-        channel: Channel,
+        line: Line,
         form: Option<Form>,
     ) -> Self {
         Self {
-            line: Line::new(channel, endpoint.queue.requests_in_flight_min),
+            line,
+            late_fences: Vec::new(),
             endpoint,
             former: Vec::new(),
             live,

@@ -23,18 +23,25 @@ impl Delivery {
     }
 
     pub(crate) fn retire(&mut self, log: &ShardLog, now: Now) -> RetiredDelivery {
-        let (mut fences, mut counters) = (std::mem::take(&mut self.site.fences), Counters::new());
+        let mut fences = std::mem::take(&mut self.site.fences);
         for fence in fences.values_mut() {
             fence.live_from = log.place_of(fence.live_from);
         }
         // The live logs may be set aside under the names of logs that have been sent.
         (self.old_logs.dirs.iter()).for_each(|dir| self.old_logs.board.forget(&dir.path));
+        let counters = self.final_counters(log, now);
+        RetiredDelivery { fences, counters }
+    }
+
+    /// What the queues leave to their successors if they end now.
+    pub(super) fn final_counters(&self, log: &ShardLog, now: Now) -> Counters {
+        let mut counters = Counters::new();
         let endpoints = self.endpoint_figures(log, now.unix_ms).into_iter();
         for (endpoint, mut routed) in endpoints.zip(self.routing_figures(now)) {
             routed.close();
             counters.insert(endpoint.identity, (endpoint.stats, routed));
         }
-        RetiredDelivery { fences, counters }
+        counters
     }
 
     /// Goes on from `all` retired shards, which have the same fences. Call it before any other

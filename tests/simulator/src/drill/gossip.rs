@@ -12,6 +12,8 @@ use ringscrape_custody::Custody;
 const PROBE_MS: Ms = DETECTION_MS / 4;
 /// How long a node that had peers looks for them before it founds a cluster.
 const FOUNDING_MS: Ms = 30_000;
+/// The same for a node with a new disk.
+const FIRST_NODE_MS: Ms = 2_000;
 /// The share of table exchanges that fail.
 const LOSS: f64 = 0.05;
 /// An inactive member counts as running if it was heard from within this time.
@@ -50,7 +52,11 @@ impl Drill {
     fn join(&mut self, id: NodeId) {
         let answered = (0..self.nodes.len()).filter(|peer| self.exchange(id, *peer).is_some());
         let (has_answer, node) = (answered.count() > 0, &mut self.nodes[id]);
-        if has_answer || self.now_ms - node.started_ms >= FOUNDING_MS {
+        let delay_ms = match node.run.earlier().peers.is_empty() && !node.run.earlier().was_last {
+            true => FIRST_NODE_MS,
+            false => FOUNDING_MS,
+        };
+        if has_answer || self.now_ms - node.started_ms >= delay_ms {
             node.state.join_round_over(now(self.now_ms));
         }
     }

@@ -19,8 +19,9 @@ pub enum Limit {
     KeptOnFullDisk,
     /// A kill just after the adoption does the same.
     KilledInMove,
-    /// A node with unsent samples cannot be told from a dead one for over 30 s, and the receiver
-    /// works before it is back. Without an out-of-order window, that refuses what the node has.
+    /// A node with unsent samples cannot be told from a dead one for over 30 s, or is unknown to
+    /// all that run, and the receiver works before it is back. Without an out-of-order window, that
+    /// refuses what the node has.
     Overtaken,
     /// Each of several URLs counts an even share of what retention has deleted unread.
     ShareEstimated,

@@ -66,10 +66,16 @@ impl Drill {
 
     /// Stops or kills all nodes at once, and starts each again within a few seconds.
     fn restart_all(&mut self, fault: Fault) {
+        // In an outage, they are sometimes late enough for a new node to found the cluster.
+        let outage = self.fault(Kind::ReceiverAll, 0);
+        let is_covered = |at_ms: &Ms| outage.is_some_and(|it| at_ms + 12 * SECOND < it.to_ms);
+        let mut joins = self.faults.iter().filter(|one| one.kind == Kind::Join);
+        let join = joins.find(|one| (1..12 * SECOND).contains(&(one.from_ms - self.now_ms)));
+        let from_ms = join.map(|one| one.from_ms + 3 * SECOND).filter(is_covered);
         for id in 0..self.nodes.len() {
             if self.nodes[id].phase == Phase::Running {
                 let pause_ms = STEP_MS * self.random.between(4, 100) as Ms;
-                self.nodes[id].start_ms = Some(self.now_ms + pause_ms);
+                self.nodes[id].start_ms = Some(from_ms.unwrap_or(self.now_ms) + pause_ms);
                 match fault.kills_all() {
                     true => self.crash(id),
                     false => self.terminate(id),

@@ -7,6 +7,9 @@ use std::fmt::Write as _;
 use std::path::Path;
 use std::sync::Arc;
 
+/// The `batch_send_deadline` of an entry that sets one.
+pub(super) const DEADLINE_MS: super::Ms = 4_000;
+
 /// The number of URLs of an entry with `urls`.
 pub(super) const URLS: usize = 2;
 
@@ -118,7 +121,8 @@ impl Entry {
         key(self.is_named || change == Some(Change::Name), &name);
         key(true, &format!("bearer_token: {}", age(Change::Token)));
         let count = self.samples_per_send + 40 * u64::from(change == Some(Change::Tuning));
-        let deadline = ["", ", batch_send_deadline: 4s"][usize::from(self.has_deadline)];
+        let deadline = format!(", batch_send_deadline: {DEADLINE_MS}ms");
+        let deadline = if self.has_deadline { &deadline } else { "" };
         key(
             true,
             &format!("queue_config: {{max_samples_per_send: {count}{deadline}}}"),

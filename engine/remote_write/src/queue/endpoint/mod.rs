@@ -372,6 +372,16 @@ impl EndpointQueue {
         }
     }
 
+    /// Whether a failed request is to be repeated with records that the fence `id` would have held.
+    pub fn repeats_past(&self, id: u64) -> bool {
+        self.tenants.iter().any(|tenant| {
+            let flow = tenant.streams[0].sending();
+            let mut fences = self.fences.gate(&tenant.id).closed();
+            let fence = fences.find(|one| one.id == id && flow.is_retrying());
+            fence.is_some_and(|one| flow.records().any(|(_, at)| one.from <= at))
+        })
+    }
+
     /// Opens the fence `id`, except for the `lacking` tenants.
     pub fn let_go(&mut self, id: u64, lacking: &[&str]) {
         // The previous owner may have tenants although this node has not.
