@@ -101,6 +101,12 @@ impl Custody {
         if scrapes.is_empty() {
             return;
         }
+        self.now = now;
+        // Targets may go without a warning, as when a takeover is undone.
+        for last in &scrapes {
+            self.kept.remove(&last.target.key);
+        }
+        self.end_probation(false);
         let queue = self.outgoing.by_owner.entry(to.to_owned()).or_default();
         if queue.gathering.is_empty() {
             queue.until_ms = now.monotonic_ms + GATHER_MS;
