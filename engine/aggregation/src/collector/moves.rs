@@ -142,6 +142,12 @@ impl Collector {
         match (note, known) {
             // Another node may be scraping it already. Whichever is the first asks for it.
             (Note::Left { .. }, Some(own)) if self.is_kept(own) => return,
+            // An assignment that is called off does not end what the previous run has kept.
+            (Note::Dropped, Some(own))
+                if !own.is_of_this_run && !self.process.is_replaying && self.is_kept(own) =>
+            {
+                return;
+            }
             (
                 &Note::Unowned {
                     interval_ms,

@@ -51,6 +51,8 @@ pub(super) struct Results {
     earlier_ms: Option<i64>,
     /// Whether the cluster is known to have been without owners.
     was_empty: bool,
+    /// As in `Earlier`.
+    was_last: bool,
     /// Whether this run has seen the last owners stop, and has had no targets since.
     is_among_last: bool,
     takeovers: Takeovers,
@@ -66,6 +68,7 @@ impl Results {
             former: former.collect(),
             earlier_ms: peers.values().max().copied(),
             was_empty: was_last,
+            was_last,
             takeovers: Takeovers {
                 founded_ms: i64::MAX,
                 had_peers: !peers.is_empty(),
@@ -172,6 +175,9 @@ impl Results {
             .map(|(_, view)| view.members().iter().map(|one| one.stage.from_ms));
         match stages.filter_map(Iterator::min).next() {
             Some(from_ms) if *founded_ms > now_ms => {
+                // The others may have left a moment before the previous run.
+                let mut next = (begun - 1..views.len()).flat_map(others);
+                self.takeovers.had_peers |= self.was_last && next.next().is_some();
                 self.was_empty |= is_first_owner || coming[0].1.members().is_empty();
                 let earlier_ms = self.earlier_ms.take();
                 self.was_empty |= earlier_ms.is_some_and(|at_ms| at_ms < from_ms);
@@ -228,7 +234,9 @@ impl Custody {
         };
         let owners = self.results.owners.union(&self.results.next_owners);
         // The next run would take a leave that is agreed by now for a crash.
-        let owners = owners.filter(|name| !self.results.leaving.contains_key(*name));
+        let is_back = |name, left_ms| left_ms <= now.unix_ms && !self.results.owners.contains(name);
+        let leaving = &self.results.leaving;
+        let owners = owners.filter(|name| leaving.get(*name).is_none_or(|ms| is_back(*name, *ms)));
         let all = former.chain(owners.map(|name| (name, seen_ms)));
         let all = all.filter(|(_, at_ms)| *at_ms > now.unix_ms - REMEMBERED_MS);
         all.map(|(name, at_ms)| (name.clone(), at_ms)).collect()
