@@ -80,11 +80,15 @@ const RARE_SHAPED: &[u64] = &[
     20001069,  // A removed target is ended while its previous owner scrapes it again.
     20001652,  // After a restart of all, a node is late to find a target that another has had.
     20002099,  // A node leaves for good just after a restart of all.
+    30004493,  // An assignment of a kept target is called off.
+    30018188,  // The next owners have all left just before the last one.
     31001361,  // A node leaves while it waits for promised inputs.
     31001965,  // Two peers with the new labels have not found the targets.
     31003114,  // Former labels return after the node that ended them has left.
     32002828,  // Two clusters are founded, and merge at once.
     32004383,  // A node revives a target of one that has left, and is killed 28 s later.
+    34000026,  // A node that has just resumed takes targets over, and gives them back.
+    34000087,  // A node is killed just after a restart of all.
     234708552, // A node is killed just after its leave, and its peers get empty disks.
 ];
 

@@ -89,6 +89,8 @@ pub(super) struct Books {
     pub(super) markers_lost: Vec<(NodeId, Ms)>,
     /// Those of the `stops` whose disks were thrown away while no node could take their targets.
     pub(super) inputs_lost: Vec<(NodeId, Ms)>,
+    /// When a node with a new disk gave up looking for peers, because none was running.
+    pub(super) founded_anew_ms: Option<Ms>,
     /// The nodes that have stopped as planned, and when.
     pub(super) stops: Vec<(NodeId, Ms)>,
     /// Whether a full disk has kept a node from giving up a log that a peer had adopted.

@@ -58,6 +58,9 @@ impl Drill {
         };
         if has_answer || self.now_ms - node.started_ms >= delay_ms {
             node.state.join_round_over(now(self.now_ms));
+            if !has_answer && delay_ms == FIRST_NODE_MS {
+                self.books.founded_anew_ms.get_or_insert(self.now_ms);
+            }
         }
     }
 

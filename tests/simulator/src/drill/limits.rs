@@ -55,6 +55,8 @@ pub enum Limit {
     CrashLoopAwaited,
     /// Results are inexact for a while, because a kill, a pause or a disk has cost a node's inputs.
     ResultsAfterCrash,
+    /// A new node founds the cluster while all others are down, so aggregation begins anew.
+    FoundedAnew,
     /// Results go unsent with a lost or a full disk.
     ResultsLost,
     /// A dead node's result stays, because no target that was taken over shows its group again.
@@ -74,7 +76,7 @@ impl Limit {
     /// In how many of so many runs it may be met. More would mean that it hides a new fault.
     pub fn runs_max(self, mode: Mode, runs: usize) -> usize {
         let share = match (mode, self) {
-            (_, Self::KilledInMove) => 0.002,
+            (_, Self::KilledInMove | Self::FoundedAnew) => 0.002,
             (Mode::Plain, Self::SlotsAfterCrash) => 0.45,
             (Mode::Plain, Self::MarkersAfterCrash) => 0.36,
             (Mode::Plain, Self::NewTargetUnseen) => 0.14,

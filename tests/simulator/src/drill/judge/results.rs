@@ -118,6 +118,8 @@ impl Drill {
             // The 0 before a total's first result is written with that.
             let ahead_ms = if *bits == 0 { longest_ms } else { 0 };
             let limit = excuse(&windows, None, (at_ms + ahead_ms, longest_ms + ahead_ms));
+            let is_overtaken = node.is_empty() && self.is_unknown_to_founder(0, *at_ms);
+            let limit = limit.or(is_overtaken.then_some(Limit::Overtaken));
             if limit.is_none() {
                 let value = f64::from_bits(*bits);
                 watch.counts.push(format!(
@@ -168,6 +170,11 @@ impl Drill {
             })
     }
 
+    fn is_first_of_founder(&self, scrape: &Record) -> bool {
+        let is_first = |at_ms| (at_ms..at_ms + TAKEOVER_MS).contains(&scrape.timestamp_ms);
+        !scrape.continues && self.books.founded_anew_ms.is_some_and(is_first)
+    }
+
     /// Whether late discovery has a removed target scraped without a handover.
     fn is_revived(&self, scrape: &Record) -> bool {
         let removed_ms = self.world.lives[scrape.target.instance].removed_ms;
@@ -204,7 +211,10 @@ impl Drill {
             ));
         };
         for (id, at_ms) in &self.kills {
-            crash(*at_ms, *at_ms);
+            // After a restart of all nodes, results wait in memory for those that are not back.
+            let stopped = self.all_stopped();
+            let is_waiting = (stopped.start..stopped.end + TAKEOVER_MS).contains(at_ms);
+            crash(if is_waiting { stopped.start } else { *at_ms }, *at_ms);
             // Its next run gives the results of the open interval, at the last end before it has
             // found the cluster.
             let mut starts = self.books.starts.range((*id, *at_ms)..(*id, Ms::MAX));
@@ -223,6 +233,8 @@ impl Drill {
             for index in 1..scrapes.len() {
                 let limit = if self.has_lost_past(scrapes[index - 1].timestamp_ms, scrapes[index]) {
                     Limit::ResultsAfterCrash
+                } else if self.is_first_of_founder(scrapes[index]) {
+                    Limit::FoundedAnew
                 } else if (self.is_revived(scrapes[index]) || follows_end(records, scrapes[index]))
                     && self.follows_stop(records, scrapes[index])
                 {
@@ -340,7 +352,10 @@ impl Drill {
         let is_of_counters = !name.1.contains("gauge") && is_total(output) && is_increase(output);
         if is_of_counters && excess > f64::min(excused, JUMP_MIN) {
             watch.counts.push(format!("{name:?} is {excess} too high"));
-            watch.add(Rule::TotalJumps, (series.instances[0], self.now_ms), None);
+            // A series that the founder's first scrape lacks is new to it.
+            let is_new = self.books.founded_anew_ms.is_some() && name.1.contains("passing");
+            let limit = is_new.then_some(Limit::FoundedAnew);
+            watch.add(Rule::TotalJumps, (series.instances[0], self.now_ms), limit);
         }
     }
 
@@ -439,7 +454,12 @@ impl Drill {
                 let spot = (target.instance, all[0].timestamp_ms);
                 if kept == 0 && !new.is_empty() {
                     let is_lost = all.iter().any(|one| one.end.is_some());
-                    watch.add(Rule::Thinned, spot, is_lost.then_some(Limit::ResultsLost));
+                    let is_overtaken = all
+                        .iter()
+                        .any(|it| self.is_unknown_to_founder(0, it.logged_ms));
+                    let limit = (is_lost.then_some(Limit::ResultsLost))
+                        .or(is_overtaken.then_some(Limit::Overtaken));
+                    watch.add(Rule::Thinned, spot, limit);
                 } else if kept > 1 + changes.count() && !pages::is_stamped(target.instance, name) {
                     watch.add(Rule::NotThinned, spot, None);
                 }

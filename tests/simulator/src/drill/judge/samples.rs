@@ -4,7 +4,7 @@
 use super::{CATCH_UP_MS, DRAIN_MS, Rule, Watch};
 use crate::drill::books::{End, Record, RecordId};
 use crate::drill::limits::Limit;
-use crate::drill::plan::{Fault, Kind, NODES};
+use crate::drill::plan::{Fault, Kind};
 use crate::drill::receiver::{Sample, SeriesId, Store};
 use crate::drill::setup::DEADLINE_MS;
 use crate::drill::{Drill, Ms, SECOND};
@@ -152,22 +152,18 @@ impl Drill {
         })
     }
 
-    /// Whether a record was in an open batch when all nodes were killed, and a new node was the
-    /// first to scrape again.
-    fn is_unknown_to_founder(&self, store: usize, record: &Record) -> bool {
+    /// Whether something was in an open batch when all were killed before a new node's founding.
+    pub(super) fn is_unknown_to_founder(&self, store: usize, logged_ms: Ms) -> bool {
         let open_ms = UNWRITTEN_MS + DEADLINE_MS * Ms::from(self.setup.entries[store].has_deadline);
-        self.restart().filter(Fault::kills_all).is_some_and(|kill| {
-            let mut later = (self.books.records.iter()).filter(|it| it.logged_ms > kill.from_ms);
-            (0..=open_ms).contains(&(kill.from_ms - record.logged_ms))
-                && self.nodes[NODES].started_ms > kill.from_ms
-                && later.next().is_some_and(|first| first.node == NODES)
-        })
+        let kill = self.restart().filter(Fault::kills_all);
+        self.books.founded_anew_ms.is_some()
+            && kill.is_some_and(|it| (0..=open_ms).contains(&(it.from_ms - logged_ms)))
     }
 
     /// Whether the faults have kept a record out of reach until its peers had to go on without it.
     fn is_overtaken(&self, store: usize, (id, record): (RecordId, &Record)) -> bool {
         let outage = self.outage_of(store, record.target.instance);
-        if outage.is_none() && self.is_unknown_to_founder(store, record) {
+        if outage.is_none() && self.is_unknown_to_founder(store, record.logged_ms) {
             return true;
         }
         self.books.absences.iter().any(|(away, records)| {
