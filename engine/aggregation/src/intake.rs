@@ -277,6 +277,8 @@ impl Intake {
         if self.notes.is_some() {
             // The next owner must have the handover before it closes an interval with the target.
             let at_ms = (until_ms.max(now_ms + HANDOVER_MS) + 1).min(next_ms);
+            // If it goes without a warning, that slot may have been scraped here already.
+            let at_ms = at_ms.max(leaving.scrape.timestamp_ms + 1);
             self.note(key, &Note::Left { at_ms }, log, now_ms);
             leaving.scrape = passed_on(&leaving.scrape, at_ms - 1);
             leaving.due_ms = now_ms + HANDOVER_MS;

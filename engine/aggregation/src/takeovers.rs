@@ -71,9 +71,10 @@ impl Takeovers {
         of_others.fold(if self.has_crashed { started_ms } else { 0 }, i64::max)
     }
 
-    /// By when all targets without a handover have had new owners.
-    pub(crate) fn latest_ms(&self) -> i64 {
-        let founded_ms = Some(self.founded_ms).filter(|at_ms| self.had_peers && *at_ms < i64::MAX);
+    /// By when all targets without a handover have had new owners, for one scraped at `scraped_ms`.
+    pub(crate) fn latest_ms(&self, scraped_ms: i64) -> i64 {
+        let founded_ms =
+            Some(self.founded_ms).filter(|at_ms| self.had_peers && *at_ms <= scraped_ms);
         let owned_ms = Some(self.owned_ms(self.left_ms)).filter(|at_ms| *at_ms < i64::MAX);
         founded_ms.max(owned_ms).unwrap_or(0)
     }

@@ -89,6 +89,8 @@ const RARE_SHAPED: &[u64] = &[
     32004383,  // A node revives a target of one that has left, and is killed 28 s later.
     34000026,  // A node that has just resumed takes targets over, and gives them back.
     34000087,  // A node is killed just after a restart of all.
+    35000611,  // A target is given back in the millisecond of its scrape.
+    35003389,  // The last owner is the first to scrape a target.
     234708552, // A node is killed just after its leave, and its peers get empty disks.
 ];
 

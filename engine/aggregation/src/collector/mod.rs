@@ -316,7 +316,7 @@ impl Collector {
             lacks_past: takeovers.is_some(),
             taken_ms,
             sum_from_ms: takeovers.map_or(0, |own| {
-                own.latest_ms() + own.wait_ms(facts.interval_ms, self.interval_ms)
+                own.latest_ms(at_ms) + own.wait_ms(facts.interval_ms, self.interval_ms)
             }),
             ..Source::default()
         }
