@@ -89,8 +89,13 @@ const RARE_SHAPED: &[u64] = &[
     32004383,  // A node revives a target of one that has left, and is killed 28 s later.
     34000026,  // A node that has just resumed takes targets over, and gives them back.
     34000087,  // A node is killed just after a restart of all.
+    34001806,  // A target is first scraped just after a leave, and its node is killed 11 s later.
+    34001898,  // All stop just after a takeover.
     35000611,  // A target is given back in the millisecond of its scrape.
     35003389,  // The last owner is the first to scrape a target.
+    35005129,  // A node returns from a crash just as all others stop.
+    35005266,  // A disk with a backlog is lost just after a restart.
+    35008463,  // A new node joins while the last owners are stopping.
     234708552, // A node is killed just after its leave, and its peers get empty disks.
 ];
 

@@ -161,6 +161,10 @@ impl Running {
             // The previous run could not save the rule.
             self.waiting.lost_ms = self.collector.process.now_ms;
         }
+        if takeovers.founded_ms == i64::MAX {
+            // Without owners, the cluster cannot tell an earlier crash from the stop of all.
+            self.waiting.lost_ms = self.lost_ms();
+        }
         let process = &mut self.collector.process;
         let is_brief = process.started_ms - process.previous_ms < LOOKBACK_MS;
         self.was_silent &=

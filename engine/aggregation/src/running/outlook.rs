@@ -70,12 +70,8 @@ impl Outlook {
         let exists = !round.has_answers || self.seems_new || !findings.is_empty();
         // A node cannot find a target with new labels until it has the same jobs.
         let awaits_jobs = round.peer_has_other_jobs && may_be_new && !exists && !is_promised;
-        // All results wait meanwhile, which is not worth it for a target that peers have removed.
-        let is_removed = round.has_answers
-            && !round.peer_has_other_jobs
-            && !findings.iter().any(|one| matches!(one, Finding::Exists));
-        let awaits_silent =
-            round.has_silent && (may_come || !is_removed || !round.have_silent_stopped);
+        // All results wait meanwhile, which is not worth it for the chance of a failed handover.
+        let awaits_silent = round.has_silent && (may_come || !round.have_silent_stopped);
         if is_put_off || round.lacks_nodes || awaits_silent || awaits_jobs {
             self.denied_ms = None;
             return false;

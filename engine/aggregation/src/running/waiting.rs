@@ -10,7 +10,7 @@ use crate::collector::{Collector, Parcel};
 use crate::coverage::Facts;
 use crate::inquiry::{Asked, Finding, Findings, PARCEL_BYTES_MAX};
 use crate::record::Note;
-use crate::takeovers::RETURN_MS;
+use crate::takeovers::{RETURN_MS, Takeovers};
 use crate::want::{Reason, Want};
 use ahash::AHashMap;
 use ringscrape_wal::scrape::Scrape;
@@ -257,7 +257,7 @@ impl Running {
     }
 
     /// When any node has last lost inputs.
-    fn lost_ms(&self) -> i64 {
+    pub(super) fn lost_ms(&self) -> i64 {
         let process = &self.collector.process;
         let takeovers = process.takeovers.as_ref();
         let lost_ms = takeovers.map_or(0, |own| own.lost_ms(process.started_ms));
@@ -417,7 +417,11 @@ impl Running {
 
     fn round(&self, answers: &[&Findings], silent: &[String], jobs_hash: u64) -> Round {
         let process = &self.collector.process;
-        let resumed = (process.resumed()).filter(|own| process.now_ms < own.founded_ms + RETURN_MS);
+        // A node that is back from a crash may have seen all others stop.
+        let has_seen_stop =
+            |own: &&Takeovers| own.left_ms > process.started_ms && own.was_among_last(own.left_ms);
+        let resumed = (process.resumed()).or(process.takeovers.as_deref().filter(has_seen_stop));
+        let resumed = resumed.filter(|own| process.now_ms < own.founded_ms + RETURN_MS);
         let has_stopped = |node| {
             process
                 .takeovers

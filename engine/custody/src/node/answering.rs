@@ -59,7 +59,7 @@ impl Custody {
     /// Takes a notice at first hand, so it concerns all present fences, whatever the clocks say.
     pub(super) fn hear(&mut self, notice: Notice) {
         self.apply(&notice, i64::MAX);
-        self.results.hear(&notice, self.now.unix_ms);
+        self.results.hear(&notice, &self.me, self.now.unix_ms);
         if let Notice::Left { node }
         | Notice::Moved {
             from: Source { node, log: None },

@@ -80,7 +80,7 @@ impl Results {
     }
 
     /// A node that stops has ended the results of the targets that it has handed over.
-    pub(super) fn hear(&mut self, notice: &Notice, now_ms: i64) {
+    pub(super) fn hear(&mut self, notice: &Notice, me: &str, now_ms: i64) {
         let node = notice.node();
         self.idle.remove(node);
         self.unanswering.remove(node);
@@ -91,6 +91,12 @@ impl Results {
         }
         self.stopped
             .retain(|_, at_ms| *at_ms > now_ms - 2 * SILENT_MS);
+        // A node that has joined a cluster without owners does not know which were the last.
+        let has_no_owners = self.was_empty && self.takeovers.founded_ms > now_ms;
+        if has_no_owners && !self.is_among_last && !self.was_last && node != me {
+            self.former.entry(node.to_owned()).or_insert((now_ms, true));
+            self.takeovers.had_peers = true;
+        }
         if !self.owners.contains(node) && !self.former.contains_key(node) {
             self.stopped.insert(node.to_owned(), now_ms);
         }

@@ -175,8 +175,11 @@ impl Drill {
         if std::mem::replace(&mut node.phase, Phase::Off) != Phase::Off {
             let ended_ms = node.paused_ms.take().unwrap_or(self.now_ms);
             let figures = node.logs.values().flat_map(|log| log.figures(ended_ms));
+            // A process that has only just started does not know its lag.
+            let before = (node.volume.unsent_ms).filter(|_| ended_ms < node.started_ms + BATCH_MS);
             node.volume.unsent_ms = figures
                 .map(|one| ended_ms - BATCH_MS.max(one.lag_ms as Ms))
+                .chain(before.map(|it| it.0))
                 .min()
                 .map(|it| (it, ended_ms));
             if node.volume.is_full.load(Relaxed) || node.logs.values().any(OpenLog::is_suspended) {
