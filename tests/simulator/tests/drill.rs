@@ -96,6 +96,7 @@ const RARE_SHAPED: &[u64] = &[
     35005129,  // A node returns from a crash just as all others stop.
     35005266,  // A disk with a backlog is lost just after a restart.
     35008463,  // A new node joins while the last owners are stopping.
+    234492728, // Two nodes send the same canary.
     234708552, // A node is killed just after its leave, and its peers get empty disks.
 ];
 
