@@ -406,6 +406,10 @@ impl Running {
             if let Some(parcel) = parcels.max_by_key(|own| own.source.last_ms) {
                 let passed_ms = wait.news.first().map_or(0, News::passed_ms);
                 let held = self.end_wait(want.key).skip(want.is_promised().into());
+                if want.is_promised() {
+                    // This node may pass the promise on after the one that made it has stopped.
+                    (self.waiting.given).insert(*want, (Parcel::clone(parcel), round.now_ms));
+                }
                 self.collector
                     .import_asked(Parcel::clone(parcel), *want, passed_ms);
                 self.replay(want.key, held);
