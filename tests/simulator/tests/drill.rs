@@ -18,6 +18,7 @@ const RARE: &[u64] = &[
     30009222,  // A new node founds the cluster in an outage, before the killed ones return.
     30012198,  // The same, while only some requests fail.
     188568850, // A removed target is lent to one node twice, and moves on.
+    233528390, // A restarted node that cannot reach its targets finds them minutes later.
 ];
 
 const RARE_SHAPED: &[u64] = &[

@@ -184,9 +184,13 @@ impl Drill {
             || lasting().filter(|one| SICKNESSES.contains(&one.kind) && newest_ms < one.to_ms);
         let is_forgotten = |one: &Fault| {
             let started_ms = one.node.map_or(Ms::MIN, |id| self.nodes[id].started_ms);
+            // It cannot notice that its targets are unreachable before it has found them.
+            let blind = self.blind(instance).filter(|it| {
+                one.kind == Kind::Unreachable && it.node == one.node && it.to_ms <= self.now_ms
+            });
             one.kind != Kind::CrashLoop
                 && started_ms > one.from_ms
-                && self.now_ms < started_ms + SICK_MS
+                && self.now_ms < blind.map(|it| it.to_ms).fold(started_ms, Ms::max) + SICK_MS
         };
         if sicknesses().any(is_forgotten) {
             return Some(Limit::SicknessForgotten);
