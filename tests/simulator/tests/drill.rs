@@ -17,6 +17,7 @@ const RARE: &[u64] = &[
     20002099,  // A node is removed while all are stopped with their backlogs.
     30009222,  // A new node founds the cluster in an outage, before the killed ones return.
     30012198,  // The same, while only some requests fail.
+    163544348, // Two nodes take a target over in an outage, and one makes up for a missed slot.
     188568850, // A removed target is lent to one node twice, and moves on.
     233528390, // A restarted node that cannot reach its targets finds them minutes later.
 ];

@@ -16,6 +16,8 @@ use std::sync::Arc;
 const SKEW_MS_MAX: i64 = 10_000;
 /// A disk that hangs must not keep the previous owner from leaving.
 const SAVE_MS_MAX: u64 = 3_000;
+/// How long two nodes may take to agree on the owners after a crash.
+const DISAGREED_MS_MAX: u64 = 1_500;
 
 impl Custody {
     /// Makes all new samples wait for what `peers` have logged before. If they have restarted too,
@@ -69,6 +71,7 @@ impl Custody {
         let at_ms = last_ms
             .saturating_add(1)
             .clamp(now.unix_ms, now.unix_ms + SKEW_MS_MAX);
+        self.hold_overlap((&source, id_at(at_ms)), keys, last_ms);
         let (ticket, targets) = (self.ticket(), self.by_shard(keys));
         let fence = self.new_fence(source, id_at(at_ms), targets);
         self.unconfirmed
@@ -86,6 +89,24 @@ impl Custody {
         let needless = BTreeSet::from_iter(needless.map(|one| one.number));
         self.release(&OWN, |one| needless.contains(&one.number), &[]);
         ticket
+    }
+
+    /// Two nodes may both take over from a crashed one, until they agree. The one that gives way
+    /// may have made up for a missed slot, so its samples also go before those logged here since.
+    fn hold_overlap(&mut self, (source, id): (&Source, u64), keys: &[u64], last_ms: i64) {
+        let is_overlap = |one: &&Fence| {
+            let is_new = one.age_ms(self.now) < DISAGREED_MS_MAX && one.since_ms() <= last_ms;
+            is_new && one.is_guess && one.source == *source
+        };
+        let overlaps = self.logs[&OWN].fences.iter().filter(is_overlap);
+        let overlaps = overlaps.map(|one| (one.from.clone(), BTreeSet::from_iter(one.keys())));
+        for (from, own) in Vec::from_iter(overlaps) {
+            let shared = Vec::from_iter(keys.iter().copied().filter(|key| own.contains(key)));
+            if !shared.is_empty() {
+                let fence = self.new_fence(source.clone(), id, self.by_shard(&shared));
+                self.close(&OWN, Fence { from, ..fence }, |_, _| {});
+            }
+        }
     }
 
     pub(super) fn confirm_if_due(&mut self) {
