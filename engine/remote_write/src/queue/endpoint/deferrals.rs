@@ -95,7 +95,13 @@ impl EndpointQueue {
                 let is_own =
                     |target: &Target| label.is_none_or(|label| tenant_of(label, target) == &**id);
                 let filled = stream.batches.enter(&mut self.pipeline, |pipeline| {
-                    pipeline.resume(section, gate(&self.fences, id, number), is_own, now)
+                    let filled =
+                        pipeline.resume(section, gate(&self.fences, id, number), is_own, now);
+                    // If the rest was too old, no later poll comes here to count it.
+                    if pipeline.sender.flow_mut().deferred.is_empty() {
+                        pipeline.sender.settle_deferred(now);
+                    }
+                    filled
                 });
                 self.events.extend(
                     stream
