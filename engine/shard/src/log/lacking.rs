@@ -27,6 +27,16 @@ struct Behind {
 }
 
 impl Behind {
+    /// Takes what has been in requests for unsent, since the process may end before those succeed.
+    /// Deferred series keep the low water far behind what is acknowledged, so it says nothing then.
+    fn without_requests(mut self) -> Self {
+        if !self.parts.iter().any(|it| it.name.contains("deferred ")) {
+            self.cursor.highest_sent = self.cursor.low_water;
+            (self.parts.iter_mut()).for_each(|part| part.highest_sent = part.low_water);
+        }
+        self
+    }
+
     fn lacks(&self, head: &RecordHead) -> bool {
         let Self { cursor, parts, .. } = self;
         if parts.is_empty() {
@@ -55,7 +65,7 @@ impl Lacking {
         let behind = cursors
             .holding()
             .filter(|it| it.low_water.segment <= segment);
-        let all = behind.map(describe).collect();
+        let all = behind.map(describe).map(Behind::without_requests).collect();
         Self { segment, all }
     }
 
