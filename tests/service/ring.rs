@@ -119,6 +119,12 @@ fn the_cluster_outlives_its_store_and_the_stores_data() {
     let Some(mut site) = Site::start() else {
         return;
     };
+    // The cache may lack the changes of the last second.
+    let cache = site.dir.path().join("n0/data-ringscrape/service/etcd");
+    wait::until_true("the configurations are cached", LIMIT, || {
+        std::fs::read(&cache)
+            .is_ok_and(|bytes| String::from_utf8_lossy(&bytes).contains("fleet-001"))
+    });
     site.etcd.kill();
     site.nodes[0].kill();
     site.nodes[0].spawn_without_flags();
