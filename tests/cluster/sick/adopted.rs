@@ -80,7 +80,13 @@ fn an_adopted_log_gives_way_when_the_nodes_own_reaches_the_size_limit() {
     static SERIES: AtomicU64 = AtomicU64::new(1);
     let page = |number| {
         let line = |series| format!("x{{n=\"{series}\"}} 0.{number}{series}1\n");
-        (0..SERIES.load(SeqCst)).map(line).collect()
+        // The adopted log must be larger than what the other gains between two measurements.
+        let count = if number < TARGETS as u64 {
+            500
+        } else {
+            SERIES.load(SeqCst)
+        };
+        (0..count).map(line).collect()
     };
     let Some(mut bed) = Bed::exposing(page) else {
         return;
@@ -95,7 +101,7 @@ fn an_adopted_log_gives_way_when_the_nodes_own_reaches_the_size_limit() {
         bed.nodes[0].metric("ringscrape_cluster_adopted_logs", &[]),
         1.0
     );
-    SERIES.store(1_000, SeqCst);
+    SERIES.store(200, SeqCst);
     wait_logs_deleted(&bed);
     let lost = bed.nodes[0].metric("ringscrape_wal_lost_samples_total", &["retention_bytes"]);
     assert!(lost >= TARGETS as f64, "{lost}");
