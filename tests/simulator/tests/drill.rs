@@ -82,6 +82,7 @@ const RARE_SHAPED: &[u64] = &[
     20001069,  // A removed target is ended while its previous owner scrapes it again.
     20001652,  // After a restart of all, a node is late to find a target that another has had.
     20002099,  // A node leaves for good just after a restart of all.
+    23428622,  // A new node begins while the last owners try to flush their backlogs.
     30004493,  // An assignment of a kept target is called off.
     30018188,  // The next owners have all left just before the last one.
     31001361,  // A node leaves while it waits for promised inputs.

@@ -82,7 +82,10 @@ impl Results {
     /// A node that stops has ended the results of the targets that it has handed over.
     pub(super) fn hear(&mut self, notice: &Notice, me: &str, now_ms: i64) {
         let node = notice.node();
-        self.idle.remove(node);
+        let is_known = self.idle.remove(node).is_some()
+            || self.owners.contains(node)
+            || self.stopped.contains_key(node)
+            || node == me;
         self.unanswering.remove(node);
         // A node that was restarting meanwhile has not seen that the leave was planned.
         let is_running = self.former.get(node).is_some_and(|own| own.1);
@@ -92,9 +95,10 @@ impl Results {
         self.stopped
             .retain(|_, at_ms| *at_ms > now_ms - 2 * SILENT_MS);
         // A node that has joined a cluster without owners does not know which were the last.
-        let has_no_owners = self.was_empty && self.takeovers.founded_ms > now_ms;
-        if has_no_owners && !self.is_among_last && !self.was_last && node != me {
-            self.former.entry(node.to_owned()).or_insert((now_ms, true));
+        let founded_ms = self.takeovers.founded_ms;
+        let is_new = self.was_empty && !self.is_among_last && !self.was_last;
+        if is_new && !is_known && founded_ms > now_ms - SILENT_MS {
+            (self.former.entry(node.to_owned())).or_insert((now_ms.min(founded_ms), true));
             self.takeovers.had_peers = true;
         }
         if !self.owners.contains(node) && !self.former.contains_key(node) {

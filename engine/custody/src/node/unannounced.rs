@@ -393,8 +393,15 @@ impl Custody {
     /// Calls `then` with the logs of the running and the recent peers, and the known adopted logs.
     fn with_all_logs(&mut self, then: impl FnOnce(&mut Self, Logs) + Send + 'static) {
         self.with_members(|this, members| {
-            let peers = this.peers(this.now);
+            let mut peers = this.peers(this.now);
             let running = members.iter().flatten().filter(|one| one.is_running);
+            // The last owners answer nothing while they stop, and a new node has not seen them own.
+            if this.first_fences > Some(id_at(this.now.unix_ms - USUAL_LAG_MS)) {
+                let has_told = |node: &str| this.notices().any(|(_, it)| it.node() == node);
+                for one in running.clone().filter(|one| !has_told(&one.name)) {
+                    peers.entry(one.name.clone()).or_insert(0);
+                }
+            }
             let nodes = running.map(|one| &one.name).chain(peers.keys());
             let mut logs = BTreeSet::from_iter(nodes.map(|node| Source::own_log_of(node)));
             for (_, notice) in this.notices() {
