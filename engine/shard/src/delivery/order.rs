@@ -63,7 +63,7 @@ impl Delivery {
     pub(super) fn take_back_unfenced(&mut self, log: &mut ShardLog, now: Now) -> bool {
         let Some(index) = self.outlets.iter_mut().position(|one| {
             (one.late_fences).retain(|id| self.site.fences.contains_key(id));
-            (one.late_fences.iter()).any(|id| one.live.queue.repeats_past(*id))
+            (one.late_fences.iter()).any(|id| one.feeders().any(|it| it.queue.repeats_past(*id)))
         }) else {
             return false;
         };

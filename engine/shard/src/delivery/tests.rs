@@ -348,6 +348,30 @@ fn a_fence_and_a_mark_outlive_their_shard_count() {
 }
 
 #[test]
+fn a_late_fence_takes_failed_requests_back_also_after_the_shards_have_grown() {
+    for (keys, failing) in [("", ""), (TENANTS, "a")] {
+        for shard_count in [1, 2, 64] {
+            let mut node = Node::new();
+            if shard_count > 1 {
+                node.seal(1, 1, &[record(7, "a", 1)]);
+            }
+            node.start(shard_count, keys);
+            node.scrape(7, "a", 2);
+            node.failing = Some(failing);
+            node.run(10_000);
+            let all = Arc::from([ringscrape_remote_write::internal::EVERY_TARGET]);
+            node.hold_back(&vec![all; shard_count], &[Position::new(1, 0)]);
+            node.run(1_000);
+            node.failing = None;
+            assert_eq!(node.run(60_000), [0; 0], "{shard_count} shards, {keys}");
+            let now = node.now();
+            (node.shards.iter_mut()).for_each(|one| one.delivery.release(1, &[], now));
+            assert_eq!(node.run(10_000), [1, 2][usize::from(shard_count == 1)..]);
+        }
+    }
+}
+
+#[test]
 fn a_fence_holds_in_later_logs_when_its_own_is_gone() {
     let mut node = Node::new();
     node.seal(2, 9, &[record(7, "a", 1)]);
