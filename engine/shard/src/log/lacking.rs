@@ -29,7 +29,7 @@ struct Behind {
 impl Behind {
     /// Takes what has been in requests for unsent, since the process may end before those succeed.
     /// Deferred series keep the low water far behind what is acknowledged, so it says nothing then.
-    fn without_requests(mut self) -> Self {
+    fn with_unacknowledged(mut self) -> Self {
         if !self.parts.iter().any(|it| it.name.contains("deferred ")) {
             self.cursor.highest_sent = self.cursor.low_water;
             (self.parts.iter_mut()).for_each(|part| part.highest_sent = part.low_water);
@@ -65,7 +65,10 @@ impl Lacking {
         let behind = cursors
             .holding()
             .filter(|it| it.low_water.segment <= segment);
-        let all = behind.map(describe).map(Behind::without_requests).collect();
+        let all = behind
+            .map(describe)
+            .map(Behind::with_unacknowledged)
+            .collect();
         Self { segment, all }
     }
 
