@@ -116,6 +116,9 @@ impl Seeds {
             "{} seeds, {records} records, {failed} seeds failed",
             outcomes.len()
         );
-        (text, failed == 0 && !is_too_often)
+        if outcomes.is_empty() {
+            text += "no seed was run: raise --seeds, or check the words of --with\n";
+        }
+        (text, failed == 0 && !is_too_often && !outcomes.is_empty())
     }
 }
