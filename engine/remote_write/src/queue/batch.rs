@@ -425,7 +425,15 @@ impl Payload {
     /// Makes one payload of `parts` for which `can_join` holds.
     pub(crate) fn join(parts: &[Self], compressor: &mut Compressor) -> Self {
         let raw = Vec::from_iter(parts.iter().map(Self::raw)).concat();
-        let slices = parts.iter().flat_map(|one| &one.slices).copied().collect();
+        let mut slices = Vec::from_iter(parts.iter().flat_map(|one| &one.slices).copied());
+        slices.dedup_by(|next, last| {
+            let is_same = next.position == last.position;
+            if is_same {
+                last.series += next.series;
+                last.samples += next.samples;
+            }
+            is_same
+        });
         let points = parts.iter().flat_map(|one| &one.otlp);
         let samples = points.flat_map(|own| &own.samples).copied().collect();
         Self {

@@ -17,7 +17,7 @@ const KINDS_MAX: usize = 32;
 /// How often a sample must be refused between accepted ones, if such errors have passed before.
 const ROUNDS_IF_PASSING: u32 = 10;
 /// No receiver means to limit requests to this size.
-const SMALL_BYTES: usize = 4 << 10;
+pub(crate) const SMALL_BYTES: usize = 4 << 10;
 /// How long it is remembered that an error has passed.
 const PASSING_MS: u64 = 5 * 60_000;
 

@@ -88,7 +88,18 @@ impl Batcher {
             })
         });
         let (points, bytes) = (sender.size().batch_samples(), sender.size().batch_bytes());
-        let size = plan.measure(Size { points, bytes });
+        let mut size = plan.measure(Size { points, bytes });
+        // As in `add`, a second record of a target fills the batch up.
+        let room = points.saturating_sub(self.open.series());
+        if (points.div_ceil(4)..size.points).contains(&room)
+            && positions(scrape) <= points
+            && self.open.targets().contains_key(&key)
+        {
+            size = plan.measure(Size {
+                points: room,
+                bytes,
+            });
+        }
         let fits =
             self.open.series() + size.points <= points && self.open.raw_len() + size.bytes <= bytes;
         if !fits && size.points > 0 && !self.open.is_empty() {

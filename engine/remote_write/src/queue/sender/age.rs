@@ -67,6 +67,11 @@ impl Ages {
         fresh(self.edge, now).is_some()
     }
 
+    /// Whether this is the error that samples beyond the edge get.
+    pub(super) fn explains(&self, result: &SendResult, now: Now) -> bool {
+        self.has_edge(now) && self.error == Some(ErrorKind::of(result))
+    }
+
     /// Whether the sample's age may be the reason for this refusal.
     pub(super) fn is_old(&self, timestamp_ms: i64, result: &SendResult, now: Now) -> bool {
         let taken_ms = fresh(self.taken, now).unwrap_or(0);

@@ -5,7 +5,9 @@
 
 use super::Sender;
 use super::ids::RequestId;
+use super::plain::SLOW_MS;
 use super::reports::{SHOWN_BYTES_MAX, answer_text};
+use super::size::SAMPLES_MIN;
 use super::window::{Kind, Question, State};
 use crate::compress::request::Message;
 use crate::encode::wire::labels_text;
@@ -13,8 +15,12 @@ use crate::otlp::response::partial_success;
 use crate::queue::Now;
 use crate::queue::batch::{Payload, Repeat};
 use crate::queue::causes::Cause;
+use crate::queue::evidence::SMALL_BYTES;
 use crate::queue::receivers::{Stored, is_about_exemplar, known_error};
 use crate::queue::retry::{Action, SendResult, Written, decide, is_out_of_order};
+
+/// How often a small request is repeated after a 413, before it is divided.
+const SMALL_ATTEMPTS: u32 = 6;
 
 /// What a receiver reports about a request that is not sent again. The fate of the samples that are
 /// neither written nor refused is unknown.
@@ -231,6 +237,7 @@ impl Sender {
                 && status != result.status()
         });
         if is_judgement(action)
+            || (self.negotiation.is_fallback(batch.form) && self.flow.ages.explains(result, now))
             || (action == Action::Refused && (result.written().is_some() || has_got_further))
         {
             self.negotiation
@@ -264,6 +271,7 @@ impl Sender {
             self.stats.has_come_too_late |= is_out_of_order(result.text());
             let batch = self.flow.window.get(sequence);
             (self.flow.size).accepted(batch.payloads[0].series, batch.elapsed_ms, now.monotonic_ms);
+            self.flow.is_slow = batch.elapsed_ms >= SLOW_MS;
             if batch.attempt > 0 {
                 self.shorten_backoffs(now);
             }
@@ -450,6 +458,15 @@ impl Sender {
         let samples = batch.payloads[0].series;
         if samples == 1 {
             return self.refused(sequence, Cause::TooLarge, result, now);
+        }
+        // This is rather a limit on the rate, which ever smaller requests would keep exhausted.
+        let has_progress = self.flow.progress_ms.is_some();
+        if samples <= SAMPLES_MIN
+            && batch.payloads[0].raw_len <= SMALL_BYTES
+            && has_progress
+            && batch.attempt < SMALL_ATTEMPTS
+        {
+            return self.retry_aloud(sequence, result, now);
         }
         batch.halvings += u32::from(samples <= self.flow.size.plain());
         batch.payloads[0].is_plain |= batch.halvings > 1;

@@ -39,6 +39,8 @@ pub(crate) struct Flow {
     pub(super) outage: Option<Outage>,
     /// When the receiver last stored or judged a sample.
     pub(super) progress_ms: Option<u64>,
+    /// Whether that request took long.
+    pub(super) is_slow: bool,
     pub(super) ages: Ages,
     pub(super) culprits: Culprits,
     pub(super) trouble: Trouble,
@@ -68,6 +70,7 @@ impl Flow {
             evidence: Evidence::default(),
             outage: None,
             progress_ms: None,
+            is_slow: false,
             ages: Ages::default(),
             culprits: Culprits::default(),
             trouble: Trouble::default(),
@@ -86,6 +89,10 @@ impl Flow {
     pub(super) fn note_progress(&mut self, now: Now) {
         (self.outage, self.progress_ms) = (None, Some(now.monotonic_ms));
         self.reports.note_progress();
+    }
+
+    pub(crate) fn has_progressed(&self) -> bool {
+        self.progress_ms.is_some()
     }
 
     /// Whether requests have failed for a while, and none has passed.

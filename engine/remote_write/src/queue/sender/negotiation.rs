@@ -73,6 +73,11 @@ impl ProtocolNegotiation {
         self.has_worked
     }
 
+    /// Whether `form` has a compression that the receiver has yet to read.
+    pub(super) fn is_guess(&self, form: Form) -> bool {
+        !self.has_worked && form == self.preferred && form != self.plain()
+    }
+
     pub(super) fn is_fallback(&self, form: Form) -> bool {
         form == self.fallback
     }

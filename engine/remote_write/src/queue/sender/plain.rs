@@ -15,6 +15,9 @@ use crate::queue::retry::{Action, CONFIG_FAULT_PAUSE_MS, SendResult};
 
 /// A request becomes plain at its second failure, or at the first if that costs this much time.
 const COSTLY_MS: u64 = 3_000;
+/// A request that takes this long shows a slow link, on which only so many samples try a guess.
+pub(super) const SLOW_MS: u64 = 1_500;
+const GUESS_SAMPLES: u32 = 10;
 /// A plain request is made smaller each time that it has failed for this long.
 const SHRINK_MS: u64 = 5_000;
 /// An outage that is shorter than this may be a rate limit.
@@ -70,7 +73,10 @@ impl Sender {
             Action::Retry {
                 retry_after_ms: None,
             } => result.status() == Some(500),
-            Action::TooLarge => payload.series == 1,
+            Action::TooLarge => {
+                let is_small = payload.series <= self.flow.size.plain();
+                payload.series == 1 || (is_small && negotiation.is_guess(batch.form))
+            }
             Action::Refused | Action::ConfigFault => true,
             _ => return false,
         };
@@ -79,7 +85,8 @@ impl Sender {
                 payload.note_refused(result);
             }
             payload.is_plain |= is_refused;
-            return is_refused;
+            let is_too_large = negotiation.has_worked() && self.flow.size.is_risky(payload.series);
+            return is_refused && !is_too_large;
         }
         let (Some(other), Some(status), None) =
             (negotiation.other(), result.status(), result.written())
@@ -112,6 +119,24 @@ impl Sender {
             None => return false,
         }
         self.ask_in_form(sequence, other, result)
+    }
+
+    /// Keeps a wrong guess of the compression from wasting a slow link: only one request tries it,
+    /// with few samples.
+    pub(super) fn limit_guess(&mut self, sequence: u64) {
+        let (flow, negotiation) = (&mut *self.flow, &self.negotiation);
+        let payload = &flow.window.get(sequence).payloads[0];
+        if !flow.is_slow || payload.is_plain || !negotiation.is_guess(payload.form) {
+            return;
+        }
+        let mut all = flow.window.active().iter().map(|at| flow.window.get(*at));
+        if all.any(|one| matches!(one.state, State::InFlight(_)) && one.form == payload.form) {
+            flow.window.get_mut(sequence).payloads[0].is_plain = true;
+        } else if payload.series > 2 * GUESS_SAMPLES && !payload.is_examined() {
+            let parts = payload.split(&mut self.compressor, |at, _| at < GUESS_SAMPLES);
+            flow.window.get_mut(sequence).payloads.pop_front();
+            self.put_parts(sequence, parts);
+        }
     }
 
     /// Has the next attempt made in `form`, if that can carry any of the first payload.

@@ -413,6 +413,7 @@ impl Sender {
     /// Gives the batch's first payload the form and size that hold now. A failure or a reload may
     /// have changed them since it was encoded.
     fn fit_payload(&mut self, sequence: u64) {
+        self.limit_guess(sequence);
         loop {
             let payloads = &mut self.flow.window.get_mut(sequence).payloads;
             let payload = &mut payloads[0];

@@ -9,7 +9,7 @@ use ringscrape_model::settings::Endpoint;
 const SAMPLES_DEFAULT: u32 = 10_000;
 const SAMPLES_PROMETHEUS: u32 = 2_000;
 /// Only a 413 makes requests smaller than this.
-const SAMPLES_MIN: u32 = 25;
+pub(super) const SAMPLES_MIN: u32 = 25;
 /// The uncompressed size of a request. gRPC's default limit of 4 MiB applies inside many receivers,
 /// which add a little to what they get.
 const BYTES_MAX: usize = 4_000_000;
@@ -25,6 +25,8 @@ const AVOIDED_PER_LOST: u64 = 20;
 #[derive(Debug, Clone, Copy)]
 struct Ceiling {
     failed: u32,
+    /// The size that has failed last, which may be smaller.
+    failed_last: u32,
     /// The limit that holds until `until_ms`.
     limit: u32,
     until_ms: u64,
@@ -41,10 +43,21 @@ impl Ceiling {
         self.until_ms = now_ms + self.avoided_ms;
     }
 
+    /// The size to try after an accepted one. It closes in on a limit, and then looks beyond it.
+    fn step_from(&self, accepted: u32) -> u32 {
+        let known = accepted.max(self.limit);
+        let double = known.saturating_mul(2);
+        match self.failed_last.saturating_sub(known) > (known / 4).max(SAMPLES_MIN) {
+            true => double.min(known.midpoint(self.failed_last)),
+            false => double,
+        }
+    }
+
     /// Whether an accepted request shows that size was not the cause. Requests differ a little in
-    /// size, so a near miss will do for a failure that may have been chance.
-    fn is_disproved_by(&self, samples: u32) -> bool {
-        let is_near = self.avoided_ms == 0 && samples >= self.failed - self.failed / 4;
+    /// size, so a near miss will do for a failure that may have been chance, unless it `is_repeat`.
+    fn is_disproved_by(&self, samples: u32, is_repeat: bool) -> bool {
+        let is_near =
+            self.avoided_ms == 0 && !is_repeat && samples >= self.failed - self.failed / 4;
         samples > self.limit && (is_near || samples >= self.failed)
     }
 }
@@ -61,6 +74,8 @@ pub(crate) struct SizeLimit {
     pub(super) is_read_early: bool,
     /// One up to the plain size and one above, so that an outage does not erase a receiver's limit.
     ceilings: [Option<Ceiling>; 2],
+    /// The size whose failure was last taken for chance, although only a smaller one has passed.
+    doubted: Option<u32>,
 }
 
 impl SizeLimit {
@@ -73,6 +88,7 @@ impl SizeLimit {
             samples: configured,
             is_read_early: false,
             ceilings: [None; 2],
+            doubted: None,
         }
     }
 
@@ -122,6 +138,12 @@ impl SizeLimit {
         self.ceilings[1].is_some_and(|ceiling| ceiling.accepted >= Some(samples))
     }
 
+    /// Whether only smaller requests have been accepted since a large one failed.
+    pub(super) fn is_risky(&self, samples: u32) -> bool {
+        let accepted = self.ceilings[1].and_then(|ceiling| ceiling.accepted);
+        accepted.is_some_and(|accepted| accepted.max(self.plain()) < samples)
+    }
+
     /// Notes a failure that has cost `lost_ms`. If the size has failed before while smaller
     /// requests passed, goes back to those and returns true.
     pub(super) fn failed_again(&mut self, samples: u32, lost_ms: u64, now_ms: u64) -> bool {
@@ -149,7 +171,7 @@ impl SizeLimit {
             samples.max(ceiling.failed),
             ceiling.limit.max(accepted).max(least),
         );
-        self.samples = ceiling.limit;
+        (self.samples, ceiling.failed_last) = (ceiling.limit, samples);
         true
     }
 
@@ -209,6 +231,7 @@ impl SizeLimit {
                 .map_or(failed, |known| known.failed.max(failed));
             ceiling.insert(Ceiling {
                 failed,
+                failed_last: failed,
                 limit,
                 until_ms: 0,
                 avoided_ms: avoided_ms / 2,
@@ -231,7 +254,11 @@ impl SizeLimit {
             limit = limit.max(self.samples);
         }
         for place in &mut self.ceilings {
-            place.take_if(|ceiling| ceiling.is_disproved_by(samples));
+            let is_over =
+                |one: &mut Ceiling| one.is_disproved_by(samples, self.doubted == Some(one.failed));
+            if let Some(over) = place.take_if(is_over) {
+                self.doubted = (samples < over.failed).then_some(over.failed);
+            }
             let Some(ceiling) = place else { continue };
             ceiling.accepted = ceiling.accepted.max(Some(samples));
             if now_ms < ceiling.until_ms {
@@ -239,8 +266,7 @@ impl SizeLimit {
                 ceiling.limit = ceiling.limit.max(samples);
                 limit = limit.min(ceiling.limit);
             } else if ceiling.avoided_ms > 0 {
-                let step = samples.max(ceiling.limit).saturating_mul(2);
-                limit = limit.min(step.max(self.samples));
+                limit = limit.min(ceiling.step_from(samples).max(self.samples));
             }
         }
         self.samples = limit;

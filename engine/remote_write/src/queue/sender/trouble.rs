@@ -29,6 +29,8 @@ const FORBIDDEN_MS: i64 = 50 * 60_000;
 const LIMITED_BATCHES: usize = 2;
 const LIMITED_PAUSE_MS: u64 = 3_000;
 const HALVINGS_MAX: u32 = 8;
+/// If only a few of a target's series wait, up to this many batches are read to fill one.
+const SPARSENESS_MAX: u32 = 4;
 
 /// What a flow knows of its failures.
 #[derive(Debug, Default)]
@@ -45,8 +47,12 @@ pub(super) struct Trouble {
     passing_ms: AHashMap<u16, u64>,
     /// When a batch has last passed that waited for the rate of its targets.
     limited_ms: Option<u64>,
+    /// When samples have last passed at once, without being deferred.
+    head_ms: Option<u64>,
     /// By this power of two, the batches that are read again are smaller than others.
     halvings: u32,
+    /// Of how many samples that were last read again one was waiting.
+    sparseness: u32,
 }
 
 impl Trouble {
@@ -105,6 +111,9 @@ impl Sender {
             let is_divided = batch.kind == Kind::Aside || batch.payloads.len() > 1;
             let (slices, oldest) = (&batch.payloads[0].slices, flow.oldest());
             flow.deferred.note_passed(slices, is_divided, oldest);
+            if batch.attempt == 0 && !flow.deferred.is_empty() {
+                flow.trouble.head_ms = Some(now.monotonic_ms);
+            }
         }
         if flow.window.get(sequence).is_limited {
             flow.trouble.limited_ms = Some(now.monotonic_ms);
@@ -151,11 +160,15 @@ impl Sender {
                 .iter()
                 .filter(|at| window.get(**at).is_limited)
                 .count();
+            // The pause leaves requests to other targets. Without any, it would only waste the rate.
+            let has_others = (self.flow.trouble.head_ms)
+                .is_some_and(|at_ms| now.monotonic_ms < at_ms + APART_MS / 2);
             let pause_ms = LIMITED_PAUSE_MS * limited.div_ceil(LIMITED_BATCHES).max(1) as u64;
             let batch = self.flow.window.get_mut(sequence);
             // One error may be chance.
             batch.is_limited = status == 429 || batch.attempt > 2;
             if batch.is_limited
+                && has_others
                 && let State::Due(due_ms) = &mut batch.state
             {
                 (*due_ms, batch.earliest_retry_ms) =
@@ -407,6 +420,7 @@ impl Sender {
         let (flow, queue) = (&self.flow, &self.endpoint.queue);
         let batches_max = queue.requests_in_flight_max.div_ceil(4).max(1) as usize;
         let samples = flow.deferred_size.batch_samples() >> flow.trouble.halvings;
+        let samples = samples.saturating_mul(flow.trouble.sparseness.clamp(1, SPARSENESS_MAX));
         let is_limited = flow.trouble.is_limited(now);
         let batches_max = [
             batches_max,
@@ -429,9 +443,20 @@ impl Sender {
     ) {
         let (backoff, flow) = (self.backoff(), &mut *self.flow);
         let timestamp_ms = payloads.first().map(|one| one.timestamp_ms);
+        let count = |all: &[Payload]| all.iter().map(|one| one.series).sum::<u32>();
+        let read = count(&payloads);
         let picked = payloads
             .into_iter()
             .filter_map(|one| flow.deferred.pick(one, &mut self.compressor));
+        let mut picked = Vec::from_iter(picked);
+        let can_join = !flow.has_replicas && picked.iter().all(|one| one.can_join(&picked[0]));
+        flow.trouble.sparseness = read
+            .checked_div(count(&picked))
+            .filter(|_| can_join)
+            .unwrap_or(1);
+        if can_join && picked.len() > 1 && count(&picked) <= flow.deferred_size.samples() {
+            picked = vec![Payload::join(&picked, &mut self.compressor)];
+        }
         let payloads = VecDeque::from_iter(picked);
         let keys = AHashSet::from_iter(payloads.iter().flat_map(Payload::targets));
         // The slices of one record may be in flight together.
