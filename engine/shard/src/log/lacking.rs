@@ -9,6 +9,7 @@ use ringscrape_wal::error::ReadError;
 use ringscrape_wal::recovery::samples_between;
 use ringscrape_wal::storage::Storage;
 use ringscrape_wal::tools::walk::{RecordHead, walk_decoding};
+use std::collections::BTreeSet;
 use std::ops::Range;
 use std::path::Path;
 use std::sync::Arc;
@@ -28,11 +29,21 @@ struct Behind {
 
 impl Behind {
     /// Takes what has been in requests for unsent, since the process may end before those succeed.
-    /// Deferred series keep the low water far behind what is acknowledged, so it says nothing then.
+    /// Deferred series keep their tenant's low water far behind, so their own parts speak for it.
     fn with_unacknowledged(mut self) -> Self {
-        if !self.parts.iter().any(|it| it.name.contains("deferred ")) {
+        let deferred = self
+            .parts
+            .iter()
+            .filter_map(|it| it.name.split_once("deferred "));
+        let owners = BTreeSet::from_iter(deferred.map(|(owner, _)| owner.to_owned()));
+        if owners.is_empty() {
             self.cursor.highest_sent = self.cursor.low_water;
-            (self.parts.iter_mut()).for_each(|part| part.highest_sent = part.low_water);
+        }
+        for part in &mut self.parts {
+            let name = format!("{} ", part.name);
+            if !owners.iter().any(|owner| name.starts_with(owner)) {
+                part.highest_sent = part.low_water;
+            }
         }
         self
     }
