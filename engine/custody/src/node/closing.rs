@@ -95,7 +95,9 @@ impl Custody {
     /// may have made up for a missed slot, so its samples also go before those logged here since.
     fn hold_overlap(&mut self, (source, id): (&Source, u64), keys: &[u64], last_ms: i64) {
         let is_overlap = |one: &&Fence| {
-            let is_new = one.age_ms(self.now) < DISAGREED_MS_MAX && one.since_ms() <= last_ms;
+            // A fence that is closed only now may stand at a far older place.
+            let age_ms = self.now.unix_ms.abs_diff(one.since_ms());
+            let is_new = age_ms < DISAGREED_MS_MAX && one.since_ms() <= last_ms;
             is_new && one.is_guess && one.source == *source
         };
         let overlaps = self.logs[&OWN].fences.iter().filter(is_overlap);
