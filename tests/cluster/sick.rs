@@ -322,6 +322,15 @@ fn all_nodes_may_restart_during_an_outage() {
 
 #[test]
 fn a_new_node_may_be_the_first_after_all_have_stopped_in_an_outage() {
+    found_anew(false);
+}
+
+#[test]
+fn a_new_first_node_may_restart_before_the_others_return() {
+    found_anew(true);
+}
+
+fn found_anew(restarts: bool) {
     let Some(mut bed) = Bed::new() else {
         return;
     };
@@ -333,6 +342,15 @@ fn a_new_node_may_be_the_first_after_all_have_stopped_in_an_outage() {
     bed.wait_rounds(1);
     bed.nodes[0].signal(libc::SIGTERM);
     bed.nodes[0].wait_stopped();
+    let mut first_run = bed.scrapes()..bed.scrapes();
+    if restarts {
+        bed.start(1);
+        bed.wait_rounds(3);
+        first_run.end = bed.scrapes();
+        bed.wait_rounds(1);
+        bed.nodes[1].signal(libc::SIGTERM);
+        bed.nodes[1].wait_stopped();
+    }
     let stopped = bed.scrapes();
     bed.start(1);
     bed.wait_rounds(6);
@@ -342,6 +360,7 @@ fn a_new_node_may_be_the_first_after_all_have_stopped_in_an_outage() {
     bed.wait_rounds(4);
     bed.cut(&[]);
     bed.wait_arrived(0..written);
+    bed.wait_arrived(first_run);
     bed.wait_arrived(stopped..bed.scrapes());
     let unaccounted = "ringscrape_remote_storage_unaccounted_samples";
     assert_eq!(bed.nodes[1].metric(unaccounted, &[]), 0.0);

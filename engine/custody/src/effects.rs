@@ -107,6 +107,8 @@ pub enum ShardQuestion {
 pub struct ShardState {
     /// The endpoints and tenants that are behind.
     pub behind: Vec<String>,
+    /// Whether an endpoint or a tenant has samples, and none has been taken in this run.
+    pub awaits_first_success: bool,
     /// The queues of all endpoints.
     pub endpoints: Vec<QueueState>,
 }

@@ -23,6 +23,9 @@ pub(crate) const START_MS: u64 = 10_000;
 /// The keys of targets, by shard.
 pub type Targets = Arc<[Arc<[u64]>]>;
 
+/// The id and the position of fences that are to be closed.
+pub(crate) type Place = (u64, Arc<[Position]>);
+
 pub(crate) fn by_shard(keys: &[u64], shard_count: usize) -> Targets {
     if keys.first() == Some(&EVERY_TARGET) {
         return vec![Arc::from([EVERY_TARGET]); shard_count].into();
@@ -60,6 +63,8 @@ pub(crate) struct Fence {
     pub(crate) is_guess: bool,
     /// Whether it has opened for some tenants while others failed and the holder was silent.
     pub(crate) goes_by_tenant: bool,
+    /// Set once it has opened, in whole or in part, because the holder is silent.
+    pub(crate) opened: Option<Opened>,
     /// Since when the holder has not answered, on the wall clock.
     pub(crate) unanswered_since_ms: Option<i64>,
     /// This time and the next two are monotonic.
@@ -67,6 +72,17 @@ pub(crate) struct Fence {
     pub(crate) answered_ms: u64,
     /// Until then a crashed holder is waited for even if the receivers work.
     pub(crate) patient_until_ms: u64,
+}
+
+/// How far a fence has opened for a silent holder. The lists have endpoints and tenants.
+#[derive(Debug)]
+pub(crate) struct Opened {
+    /// Those for which it has always stayed closed.
+    pub(crate) closed: Vec<String>,
+    /// Those to which this node could not send at the latest look.
+    pub(crate) failing: Vec<String>,
+    /// Until this monotonic time it is kept, even if nothing fails.
+    pub(crate) trial_until_ms: u64,
 }
 
 impl Fence {
@@ -89,6 +105,7 @@ impl Fence {
             is_expected_back: false,
             is_guess: false,
             goes_by_tenant: false,
+            opened: None,
             unanswered_since_ms: None,
             closed_ms: now.monotonic_ms,
             answered_ms: now.monotonic_ms,
@@ -104,6 +121,11 @@ impl Fence {
 
     pub(crate) fn allow_for_start(&mut self, now: Now) {
         self.patient_until_ms = (self.patient_until_ms).max(now.monotonic_ms + START_MS);
+    }
+
+    /// Whether it holds nothing back, and is kept only in case requests fail.
+    pub(crate) fn is_on_trial(&self) -> bool {
+        (self.opened.as_ref()).is_some_and(|one| one.failing.is_empty())
     }
 
     pub(crate) fn is_for_all(&self) -> bool {
@@ -163,6 +185,8 @@ impl Fence {
 }
 
 /// The content of `handovers.json`: a log's fences, by the node that they wait for.
+///
+/// A founding is the key `founded ID SEGMENT:OFFSET ...`. It has no fences, so 0.1.1 ignores it.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
 pub struct SavedFences(BTreeMap<String, Vec<Saved>>);
 
@@ -199,7 +223,35 @@ struct Part {
 impl SavedFences {
     /// Whether the log has no fence.
     pub fn is_empty(&self) -> bool {
-        self.0.is_empty()
+        self.0.values().all(Vec::is_empty)
+    }
+
+    pub(crate) fn with_foundings(mut self, places: &[Place]) -> Self {
+        for (id, from) in places {
+            let parts = from
+                .iter()
+                .map(|at| format!(" {}:{}", at.segment, at.offset));
+            (self.0).insert(
+                format!("founded {id}{}", String::from_iter(parts)),
+                Vec::new(),
+            );
+        }
+        self
+    }
+
+    pub(crate) fn foundings(&self) -> Vec<Place> {
+        let position = |word: &str| {
+            let (segment, offset) = word.split_once(':')?;
+            Some(Position::new(segment.parse().ok()?, offset.parse().ok()?))
+        };
+        let place = |key: &String| {
+            let (id, from) = key.strip_prefix("founded ")?.split_once(' ')?;
+            Some((
+                id.parse().ok()?,
+                Option::from_iter(from.split(' ').map(position))?,
+            ))
+        };
+        self.0.keys().filter_map(place).collect()
     }
 
     /// The name of the node that has adopted the log `id`, if a fence waits for that.

@@ -41,13 +41,9 @@ pub(crate) fn has_trouble(shards: &[ShardState], since_ms: i64) -> bool {
 /// Whether an endpoint or a tenant may have taken none of the samples since `since_ms`.
 pub(crate) fn has_unsent_start(shards: &[ShardState], since_ms: i64, now_ms: i64) -> bool {
     let mut parts = shards.iter().flat_map(|one| &one.endpoints);
-    parts.any(|one| {
-        let oldest_ms = one.stats.timestamp_ms_oldest_pending.unwrap_or(now_ms);
-        match one.stats.samples_sent {
-            0 => oldest_ms < since_ms + FIRST_SAMPLE_MS,
-            _ => oldest_ms < since_ms + USUAL_LAG_MS && one.error.as_ref().is_some_and(is_retried),
-        }
-    })
+    let is_new = now_ms < since_ms + FIRST_SAMPLE_MS;
+    parts.any(|one| one.stats.samples_sent == 0 && (is_new || !one.is_drained))
+        || shards.iter().any(|one| one.awaits_first_success)
 }
 
 /// The latest response on any shard, for each endpoint that has a shard with `is_chosen`.
@@ -143,6 +139,7 @@ mod tests {
         let failing = vec!["e\0failing".to_owned()];
         let shard = ShardState {
             behind: failing.clone(),
+            awaits_first_success: false,
             endpoints: vec![endpoint],
         };
         assert_eq!(behind(&[shard], false, 0), failing);
@@ -162,6 +159,7 @@ mod tests {
         endpoint.stats.batches_pending = 1;
         let shards = [ShardState {
             behind: Vec::new(),
+            awaits_first_success: false,
             endpoints: vec![endpoint],
         }];
         let counts = [1_000, 600_000].map(|now_ms| behind(&shards, false, now_ms).len());

@@ -71,7 +71,8 @@ pub enum Message {
     ),
     /// Asks which endpoints and tenants are stalled, or are still sending samples from before this
     /// time (milliseconds since the Unix epoch).
-    Behind(i64, oneshot::Sender<Vec<String>>),
+    /// The answer also has `Delivery::awaits_first_success`.
+    Behind(i64, oneshot::Sender<(Vec<String>, bool)>),
     /// Pause: start no scrape until `Resume`.
     Pause,
     /// Resume after `Pause` or `FromShard::Stalled`. A scrape that came due during the pause is

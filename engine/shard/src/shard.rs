@@ -345,7 +345,7 @@ impl Shard {
             }
             Message::Behind(before_ms, answer) => {
                 if let Some(behind) = self.delivery.behind(before_ms) {
-                    let _ = answer.send(behind);
+                    let _ = answer.send((behind, self.delivery.awaits_first_success()));
                 }
             }
             Message::Lacking(marks, answer) => {

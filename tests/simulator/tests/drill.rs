@@ -155,10 +155,12 @@ const RARE_LONG: &[u64] = &[
     6806882, // A fence for an earlier time names a node that has given its log away since.
     6806961, // A starved node answers before it knows that it was declared dead.
     6808948, // Records that retention has deleted are still sent from memory.
+    7000020, // A target comes back just after a partition, with samples from before it.
     13000088, // A node leaves with three logs just after the outage, and copying is slow.
     41099715, // Retention deletes records whose requests then end with their process.
     57202035, // Both sides of a partition write the same markers, and those of one expire.
     57202150, // A lone node takes over while the samples that waited for it are being copied.
+    94753146, // The only node that makes requests for a failing tenant crashes.
 ];
 
 #[test]

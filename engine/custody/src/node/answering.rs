@@ -89,7 +89,9 @@ impl Custody {
                         let is_late = is_late(asker, now);
                         let own = log.fences.iter().filter(|one| one.is_for_all() || is_late);
                         let starts = own.filter_map(|one| Some((one.id, one.from.as_deref()?)));
-                        log.marks.open((asker, now), &ends, starts)
+                        // A founding may yet get a fence for the asker.
+                        let foundings = log.foundings.unsent().iter().map(|it| (it.0, &*it.1));
+                        log.marks.open((asker, now), &ends, starts.chain(foundings))
                     };
                     Reply::Marks(fences.into_iter().map(open).collect())
                 }

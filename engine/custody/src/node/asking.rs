@@ -268,6 +268,7 @@ impl Custody {
         let rest_ms = inquiry.pause_ms.saturating_sub(PAUSE_MS.1);
         let marked = self.fences_of(&pair).filter(|one| one.mark.is_some());
         marked.for_each(|one| one.note_answer(now.monotonic_ms + rest_ms));
+        self.close_again(&pair);
         for (mark, lacking) in lacking {
             if lacking.is_empty() && is_late(mark.id, now) && self.unreached.is_empty() {
                 // A backlog has been sent, and a long chain of logs may have been waiting for it.
@@ -451,6 +452,13 @@ impl Custody {
             numbers.contains(&one.number)
                 && (one.is_after_crash || one.silent_ms(now) > SILENCE_MS_MAX)
         };
+        let due = self
+            .fences(log)
+            .filter(|one| is_due(one))
+            .map(|one| one.number)
+            .collect();
+        let due = self.open_on_trial(log, due, kept);
+        let is_due = |one: &Fence| due.contains(&one.number);
         let is_over = |one: &Fence| is_due(one) && !one.is_after_crash && kept.is_empty();
         self.give_up(log, is_over, "the node has been silent for too long");
         self.release(log, is_due, kept);
@@ -489,7 +497,7 @@ impl Custody {
         });
     }
 
-    fn log_ids(&self) -> Vec<LogId> {
+    pub(super) fn log_ids(&self) -> Vec<LogId> {
         self.logs.keys().cloned().collect()
     }
 

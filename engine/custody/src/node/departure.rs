@@ -3,9 +3,8 @@
 //! A log is given up only once a peer has it on disk, and every node can learn of that. If anything
 //! fails, it stays here. At worst both nodes send it.
 
-use super::{Custody, OWN};
+use super::{Custody, Log, OWN};
 use crate::effects::{Effect, Note, Reply, Ticket};
-use crate::fences::SavedFences;
 use crate::marks::id_at;
 use crate::protocol::{LogId, MovedLog, Notice, Source};
 use ringscrape_cluster::Now;
@@ -132,7 +131,7 @@ impl Custody {
             node: node.clone(),
             log: Some(id.clone()),
         };
-        let fences = self.logs.get(&log).map(|log| SavedFences::of(&log.fences));
+        let fences = self.logs.get(&log).map(Log::to_save);
         let effect = |ticket| Effect::Copy {
             fences: fences.unwrap_or_default(),
             ticket,
@@ -210,6 +209,7 @@ impl Custody {
                 (fence.from, fence.is_after_crash) = (Some(starts.into()), true);
                 let has_targets = !departure.kept.is_empty();
                 this.own().fences = Vec::from_iter(has_targets.then_some(fence));
+                this.own().foundings = Default::default();
             }
             this.save_then(&OWN, |this, _| this.move_next(departure));
         });

@@ -1,9 +1,9 @@
 //! Holds a node's logs with their fences and marks, and keeps the fences saved.
 //!
-//! `handing`, `taking` and `unclaimed` move targets. `closing` and `unannounced` close fences, and
-//! `asking` and `stalls` open them. `answering` serves those of other nodes, and `results` minds
-//! those of aggregation. `leaving` lets the shards stop, `departure` then gives the logs away, and
-//! `adoption` takes those of other nodes.
+//! `handing`, `taking` and `unclaimed` move targets. `closing`, `unannounced` and `founding` close
+//! fences, `asking` and `stalls` open them, and `reclosing` undoes that. `answering` serves those
+//! of other nodes, and `results` minds those of aggregation. `leaving` lets the shards stop,
+//! `departure` then gives the logs away, and `adoption` takes those of other nodes.
 //!
 //! Each step that needs an effect leaves a closure, which gets the reply.
 
@@ -12,10 +12,12 @@ mod answering;
 mod asking;
 mod closing;
 mod departure;
+mod founding;
 mod handing;
 mod leaving;
 mod minority;
 mod put_off;
+mod reclosing;
 mod renaming;
 mod results;
 mod stalls;
@@ -39,6 +41,7 @@ use crate::protocol::{LogId, MovedLog, Notice, Source};
 use crate::whereabouts::Whereabouts;
 use adoption::Adoption;
 use asking::Inquiry;
+use founding::Foundings;
 use ringscrape_cluster::Now;
 use ringscrape_cluster::state::Event;
 use ringscrape_config::{Destination, Endpoint};
@@ -84,6 +87,7 @@ pub struct Earlier {
 #[derive(Default)]
 struct Log {
     fences: Vec<Fence>,
+    foundings: Foundings,
     marks: Marks,
     /// One for each log that a fence waits for.
     inquiries: BTreeMap<Source, Inquiry>,
@@ -94,6 +98,12 @@ struct Log {
     /// Whether the file is being written or copied, so that it must not change.
     is_file_busy: bool,
     awaiting_save: Vec<Then>,
+}
+
+impl Log {
+    fn to_save(&self) -> SavedFences {
+        SavedFences::of(&self.fences).with_foundings(self.foundings.unsent())
+    }
 }
 
 /// The custody of all logs on one node.
@@ -114,9 +124,8 @@ pub struct Custody {
     /// The rest of the probation for the `kept` targets, if other targets have moved during it.
     probation_of_kept: Option<unannounced::Probation>,
     kept: BTreeSet<u64>,
-    /// When this run has last become a first owner, as the id of a fence, and where in its log.
+    /// When this run has last become a first owner, as the id of a fence.
     first_fences: Option<u64>,
-    first_place: Option<unannounced::Place>,
     /// When this run began, if the previous one ended in an outage.
     troubled_ms: Option<i64>,
     logs: BTreeMap<LogId, Log>,
@@ -180,7 +189,6 @@ impl Custody {
             probation_of_kept: None,
             kept: BTreeSet::new(),
             first_fences: None,
-            first_place: None,
             troubled_ms: was_in_outage.then_some(now.unix_ms),
             logs: BTreeMap::new(),
             adoptions: BTreeMap::new(),
@@ -222,6 +230,7 @@ impl Custody {
         }
         let log = Log {
             fences,
+            foundings: Foundings::new(saved.foundings()),
             saved: Some(saved),
             ..Log::default()
         };
@@ -279,7 +288,9 @@ impl Custody {
     /// The nodes for which the node's own samples have been held back for at least `least_ms`.
     pub fn waited_for(&self, least_ms: u64, now: Now) -> BTreeSet<String> {
         let long = (self.logs[&OWN].fences.iter()).filter(|one| one.age_ms(now) >= least_ms);
-        long.map(|one| one.source.node.clone()).collect()
+        long.filter(|one| !one.is_on_trial())
+            .map(|one| one.source.node.clone())
+            .collect()
     }
 
     /// The log for which the fence with this number waits.
@@ -324,6 +335,10 @@ impl Custody {
             probation_ms,
             self.probation_of_kept.as_ref().map(|one| one.until_ms),
             self.adoptions.values().filter_map(Adoption::due_ms).min(),
+            self.logs
+                .values()
+                .filter_map(|it| it.foundings.due_ms())
+                .min(),
             self.results.poll_ms,
             self.outgoing.due_ms(),
             self.renaming.as_ref().map(|one| one.due_ms),
@@ -341,6 +356,7 @@ impl Custody {
         self.announce_name_if_due();
         self.ask_owners_if_due();
         self.hold_unannounced();
+        self.review_foundings_if_due();
         self.inquire_if_due();
         self.catch_up_if_due();
         self.warn_if_slow();
@@ -415,7 +431,7 @@ impl Custody {
         let Some(log) = self.logs.get_mut(id).filter(|log| !log.is_file_busy) else {
             return;
         };
-        let fences = SavedFences::of(&log.fences);
+        let fences = log.to_save();
         let waiting = std::mem::take(&mut log.awaiting_save);
         if log.saved.as_ref() == Some(&fences) {
             return waiting.into_iter().for_each(|then| then(self, Reply::Done));

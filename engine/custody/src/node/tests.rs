@@ -249,6 +249,7 @@ impl Node {
             }
             ShardQuestion::Behind(_) => Reply::ShardStates(vec![ShardState {
                 behind: self.behind.clone(),
+                awaits_first_success: false,
                 endpoints: Vec::from_iter(self.state.clone()),
             }]),
         }

@@ -7,13 +7,12 @@
 use super::{Custody, OWN};
 use crate::arrivals::{Assigned, Peers, RECENT_MS, Unannounced};
 use crate::effects::{Effect, Reply, ShardQuestion};
-use crate::fences::{Fence, Targets};
-use crate::marks::{id_at, number_of, time_of};
+use crate::fences::{Fence, Place, Targets};
+use crate::marks::{id_at, number_of};
 use crate::protocol::{LogId, Notice, Source};
 use crate::receivers::{self, USUAL_LAG_MS};
 use ringscrape_cluster::{Now, Timeline};
 use ringscrape_remote_write::internal::EVERY_TARGET;
-use ringscrape_wal::scrape::Position;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
@@ -23,12 +22,9 @@ const USUAL_WAIT_MS: u64 = 1_500;
 const PROBATION_MS: u64 = 1_500;
 
 /// Logs, each with how many ms ago its holder last had targets.
-type Logs = BTreeMap<Source, u64>;
+pub(super) type Logs = BTreeMap<Source, u64>;
 
 type WithLogs = Box<dyn FnOnce(&mut Custody, Logs) + Send>;
-
-/// The id and the position of fences that are to be closed.
-pub(super) type Place = (u64, Arc<[Position]>);
 
 /// The gate of a node that has resumed after a crash.
 pub(super) struct Probation {
@@ -52,40 +48,13 @@ impl Custody {
         self.rejoin(timeline.view_at(now.unix_ms), now);
         let known = self.peers(now);
         let is_first_owner = self.arrivals.set_timeline(timeline.clone(), now.unix_ms);
+        self.now = now;
+        self.follow_newcomers(&known);
         if is_first_owner {
-            (self.first_fences, self.first_place) = (Some(id_at(now.unix_ms)), None);
+            self.first_fences = Some(id_at(now.unix_ms));
             self.follow_all(now);
-        } else {
-            self.follow_newcomers(&known, now);
         }
         self.follow_results(&timeline, is_first_owner, now);
-    }
-
-    /// A first owner with a new disk knows only the nodes that were running at its start. Until its
-    /// first samples are sent, it also waits for each that returns with a log from before.
-    fn follow_newcomers(&mut self, known: &Peers, now: Now) {
-        self.now = now;
-        let mut new = self.peers(now);
-        new.retain(|node, _| !known.contains_key(node));
-        let Some(place) = self.first_place.clone().filter(|_| !new.is_empty()) else {
-            return;
-        };
-        let (id, since_ms) = (place.0, time_of(place.0).unwrap_or(0) as i64);
-        let close = move |this: &mut Self, logs: Logs| {
-            for log in logs.into_iter().filter(|it| new.contains_key(&it.0.node)) {
-                this.close_at(&OWN, &place, log, this.by_shard(&[EVERY_TARGET]), true);
-            }
-        };
-        if (self.logs[&OWN].fences.iter()).any(|one| one.id == id && one.is_for_all()) {
-            return self.with_all_logs(close);
-        }
-        self.ask_shards(&OWN, ShardQuestion::Behind(since_ms), move |this, reply| {
-            if let Reply::ShardStates(shards) = reply
-                && receivers::has_unsent_start(&shards, since_ms, this.now.unix_ms)
-            {
-                this.with_all_logs(close);
-            }
-        });
     }
 
     /// Takes note of a change of this node's targets, or of a part if it `has_more`. Each removed
@@ -263,7 +232,7 @@ impl Custody {
         self.ask_shards(&OWN, hold, move |this, reply| {
             let place = (id, this.positions_in(reply));
             if this.first_fences == Some(id) {
-                this.first_place.get_or_insert(place.clone());
+                this.note_founding(place.clone());
             }
             let replace = move |this: &mut Self, logs| this.replace_gate(fence, place, found, logs);
             with_logs(this, Box::new(replace));
@@ -342,7 +311,7 @@ impl Custody {
         self.inherit_notices(|this| this.with_all_logs(close));
     }
 
-    fn close_at(
+    pub(super) fn close_at(
         &mut self,
         id: &LogId,
         place: &Place,
@@ -391,7 +360,7 @@ impl Custody {
     }
 
     /// Calls `then` with the logs of the running and the recent peers, and the known adopted logs.
-    fn with_all_logs(&mut self, then: impl FnOnce(&mut Self, Logs) + Send + 'static) {
+    pub(super) fn with_all_logs(&mut self, then: impl FnOnce(&mut Self, Logs) + Send + 'static) {
         self.with_members(|this, members| {
             let mut peers = this.peers(this.now);
             let running = members.iter().flatten().filter(|one| one.is_running);

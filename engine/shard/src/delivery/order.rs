@@ -48,11 +48,13 @@ impl Delivery {
             |it: &Fence| *it.live_targets == [EVERY_TARGET] && it.live_from <= live_from;
         let mut earlier = self.site.fences.iter();
         let gate = earlier.find(|(_, it)| stops_all(it) && it.lacking.is_none());
+        let was_opened = self.site.fences.contains_key(&handover);
         for outlet in &mut self.outlets {
             outlet.hold(handover, &fence);
             let is_late =
                 live_from < log.end() && gate.is_none_or(|it| outlet.late_fences.contains(it.0));
-            (outlet.late_fences).extend((is_late && stops_all(&fence)).then_some(handover));
+            (outlet.late_fences)
+                .extend((was_opened || is_late && stops_all(&fence)).then_some(handover));
         }
         self.site.fences.insert(handover, fence);
         live_from
@@ -160,5 +162,11 @@ impl Delivery {
             routing::lacking_entries(&outlet.endpoint.identity, tenants)
         };
         (!self.has_queued_endpoints()).then(|| self.outlets.iter().flat_map(entries).collect())
+    }
+
+    /// Whether an endpoint or a tenant has samples, and its queue has not delivered any yet.
+    pub fn awaits_first_success(&self) -> bool {
+        let mut feeders = self.outlets.iter().flat_map(Outlet::feeders);
+        feeders.any(|one| one.queue.awaits_first_success())
     }
 }

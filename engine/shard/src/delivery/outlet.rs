@@ -51,7 +51,7 @@ pub(super) struct Outlet {
     finished: (QueueStats, RoutingStats),
     segments_missed: u64,
     pub(super) form: Option<Form>,
-    /// The fences for all targets that were closed when the queue may have read past them.
+    /// The fences that were closed when the queue may have read past them.
     pub(super) late_fences: Vec<u64>,
     /// Before this position in the live log, records are sent even if they were logged for other
     /// endpoints (`start_at: oldest`).

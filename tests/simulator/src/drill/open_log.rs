@@ -439,7 +439,11 @@ impl OpenLog {
                 Reply::ShardStates(Option::from_iter(parts.map(|(it, log)| {
                     let behind = it.behind(*before_ms)?;
                     let endpoints = EndpointFigures::states(it.endpoint_figures(&log, now_ms));
-                    Some(ShardState { behind, endpoints })
+                    Some(ShardState {
+                        behind,
+                        awaits_first_success: it.awaits_first_success(),
+                        endpoints,
+                    })
                 }))?)
             }
         })

@@ -372,13 +372,12 @@ impl EndpointQueue {
         }
     }
 
-    /// Whether a failed request is to be repeated with records that the fence `id` would have held.
+    /// Whether requests fail, and records have been taken that the fence `id` would have held.
     pub fn repeats_past(&self, id: u64) -> bool {
         self.tenants.iter().any(|tenant| {
-            let flow = tenant.streams[0].sending();
-            let mut fences = self.fences.gate(&tenant.id).closed();
-            let fence = fences.find(|one| one.id == id && flow.is_retrying());
-            fence.is_some_and(|one| flow.records().any(|(_, at)| one.from <= at))
+            let (stream, mut fences) = (&tenant.streams[0], self.fences.gate(&tenant.id).closed());
+            stream.sending().is_retrying()
+                && fences.any(|one| one.id == id && one.from < stream.unfenced_until)
         })
     }
 

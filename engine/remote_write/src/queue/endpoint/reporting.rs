@@ -95,6 +95,12 @@ impl EndpointQueue {
         })
     }
 
+    /// Whether a tenant has samples, and the receiver has taken none of it from this queue.
+    pub fn awaits_first_success(&self) -> bool {
+        let mut first = self.tenants.iter().map(|one| &one.streams[0]);
+        first.any(|one| !one.sending().has_progressed() && one.oldest().is_some())
+    }
+
     /// Whether nothing can be sent until a failing request succeeds.
     pub fn is_stalled(&self) -> bool {
         let mut sending = self.streams().filter(|one| !one.is_paused).peekable();

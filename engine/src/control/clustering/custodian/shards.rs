@@ -123,7 +123,11 @@ async fn send(shards: &[Mailbox], question: ShardQuestion) -> Finishing {
                 let endpoints = figures
                     .into_iter()
                     .map(|it| EndpointFigures::states(it.endpoints));
-                let state = |(behind, endpoints)| ShardState { behind, endpoints };
+                let state = |((behind, awaits_first_success), endpoints)| ShardState {
+                    behind,
+                    awaits_first_success,
+                    endpoints,
+                };
                 Reply::ShardStates(behind.into_iter().zip(endpoints).map(state).collect())
             })
         }
