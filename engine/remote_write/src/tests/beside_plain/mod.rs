@@ -218,22 +218,37 @@ fn for_seeds(every: usize, count: u64, check: impl Fn(World) -> Result<(), Strin
     );
 }
 
+fn compare(world: World) -> Result<(), String> {
+    let mut real = Real::new(&world);
+    let real_ms = world.run(&mut real);
+    let plain_ms = (world.run(&mut Plain::new(&world, false)))
+        .or_else(|| world.run(&mut Plain::new(&world, true)));
+    let is_in_time = |real_ms| plain_ms.is_none_or(|plain_ms| real_ms <= plain_ms + LATER_MS_MAX);
+    match (real_ms.is_some_and(is_in_time), real.failed()) {
+        (true, 0) => Ok(()),
+        (_, failed) => Err(format!(
+            "{real_ms:?} ms against {plain_ms:?}, {failed} dropped: {world:?}"
+        )),
+    }
+}
+
 #[test]
 fn the_real_sender_is_never_worse_than_a_plain_one() {
-    for_seeds(1, 500, |world| {
-        let mut real = Real::new(&world);
-        let real_ms = world.run(&mut real);
-        let plain_ms = (world.run(&mut Plain::new(&world, false)))
-            .or_else(|| world.run(&mut Plain::new(&world, true)));
-        let is_in_time =
-            |real_ms| plain_ms.is_none_or(|plain_ms| real_ms <= plain_ms + LATER_MS_MAX);
-        match (real_ms.is_some_and(is_in_time), real.failed()) {
-            (true, 0) => Ok(()),
-            (_, failed) => Err(format!(
-                "{real_ms:?} ms against {plain_ms:?}, {failed} dropped: {world:?}"
-            )),
-        }
-    });
+    for_seeds(1, 500, compare);
+}
+
+#[test]
+fn rare_receivers_make_it_no_worse_either() {
+    for (seed, what) in [
+        (5_000_482, "zstd gets 413 on a thin link"),
+        (5_000_522, "a backlog in zstd would fill a thin link"),
+        (5_004_346, "a scrape is a little larger than the burst"),
+        (5_004_610, "all targets are deferred at a rate limit"),
+        (5_004_766, "a rate limit answers 413"),
+        (5_009_696, "a short outage answers 413"),
+    ] {
+        assert_eq!(compare(World::new(seed)), Ok(()), "{what}");
+    }
 }
 
 #[test]

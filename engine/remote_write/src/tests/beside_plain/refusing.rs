@@ -159,6 +159,9 @@ fn rare_refusals_hold_up_only_their_own_samples() {
         (812_142, "the rest of many deferred records is stored"),
         (814_279, "refusals would leave one request in flight"),
         (816_648, "2.0 gets 400, and one series 429"),
+        (41_100_630, "a scrape fills just over half a request"),
+        (41_101_043, "2.0 stops working while all is too old"),
+        (41_101_061, "a quarter of each scrape is read again"),
     ] {
         let mut world = World::new(seed);
         add_refusal(&mut world);
