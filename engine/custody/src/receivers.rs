@@ -9,8 +9,8 @@ use std::collections::{BTreeMap, BTreeSet};
 
 /// A receiver that has failed for this long counts as down.
 const DOWN_AFTER_MS: i64 = 2_000;
-/// An older response says nothing. Its queue may have paused until a fence opens.
-const OUTDATED_AFTER_MS: i64 = 120_000;
+/// A failed request is repeated within this time, unless its queue has paused until a fence opens.
+const OUTDATED_AFTER_MS: i64 = 35_000;
 /// An endpoint with less lag is not behind.
 pub(crate) const USUAL_LAG_MS: i64 = 10_000;
 /// A target is first scraped within this time, since longer intervals would leave gaps in queries.
