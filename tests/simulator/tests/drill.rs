@@ -101,6 +101,7 @@ const RARE_SHAPED: &[u64] = &[
     35008463,  // A new node joins while the last owners are stopping.
     234492728, // Two nodes send the same canary.
     234708552, // A node is killed just after its leave, and its peers get empty disks.
+    7101384,   // Two nodes end a target, one with an outdated handover.
 ];
 
 #[test]
@@ -161,6 +162,7 @@ const RARE_LONG: &[u64] = &[
     57202035, // Both sides of a partition write the same markers, and those of one expire.
     57202150, // A lone node takes over while the samples that waited for it are being copied.
     94753146, // The only node that makes requests for a failing tenant crashes.
+    7000117, // New samples pause just before the outage ends.
 ];
 
 #[test]

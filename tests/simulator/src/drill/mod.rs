@@ -205,6 +205,14 @@ impl Drill {
     fn play_all(&mut self) {
         let quiet_ms =
             QUIET_MS + self.long.catch_up_ms + 3 * (self.world.interval_ms - targets::INTERVAL_MS);
+        // Results take much of a `rate_limit`, so what has waited for a crash loop is slow to drain.
+        let is_slow = self.database.is_some()
+            && self.setup.entries.iter().any(|one| one.has_rate_limit)
+            && self
+                .faults
+                .iter()
+                .any(|it| it.kind == plan::Kind::CrashLoop);
+        let quiet_ms = quiet_ms << u32::from(is_slow);
         while self.now_ms < self.long.until_ms
             || self
                 .faults

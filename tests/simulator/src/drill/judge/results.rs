@@ -577,7 +577,10 @@ fn input_of(drill: &Drill, records: &[&Record], name: usize) -> Input {
     let (bit, mut input) = (EXPOSED[name].1, Input::default());
     let is_stamped = pages::is_stamped(records[0].target.instance, name);
     let mut has_succeeded = false;
-    for record in records {
+    for (index, record) in records.iter().enumerate() {
+        // Markers from an outdated handover lack the newer series, which a query then still sees.
+        let mut ends = records[index..].iter().take_while(|one| one.samples == 0);
+        let is_ended_later = record.markers & bit == 0 && ends.any(|one| one.markers & bit != 0);
         if input.points.is_empty() && (has_succeeded || !record.is_new) {
             let is_after_crash = drill.has_lost_past(record.timestamp_ms - LOOKBACK_MS, record);
             input.doubt = (input
@@ -591,7 +594,9 @@ fn input_of(drill: &Drill, records: &[&Record], name: usize) -> Input {
         if record.samples & bit != 0 {
             input.is_new |= input.points.is_empty() && (has_succeeded || record.is_new);
             input.points.push(point_of(record, name));
-        } else if record.markers & (AUTOMATIC | if is_stamped { 0 } else { bit }) != 0 {
+        } else if record.markers & (AUTOMATIC | if is_stamped { 0 } else { bit }) != 0
+            && !is_ended_later
+        {
             input.markers.push(record.timestamp_ms);
         }
         has_succeeded |= record.samples & STEADY != 0;
