@@ -107,13 +107,24 @@ impl Custody {
     /// the borrowed ones that the jobs are to give back.
     pub fn settle(&mut self, jobs: &mut dyn Catalog, timeline: &Timeline, now: Now) -> Vec<u64> {
         self.now = now;
-        let mut needless = Vec::new();
+        let (mut needless, mut newest_ms) = (Vec::new(), BTreeMap::new());
+        if (self.unclaimed.iter()).any(|it| matches!(it.stage, Stage::Answered(_))) {
+            for last in self.unclaimed.iter().flat_map(|batch| &batch.scrapes) {
+                let at_ms = newest_ms.entry(last.target.key).or_insert(i64::MIN);
+                *at_ms = last.timestamp_ms.max(*at_ms);
+            }
+        }
         for mut batch in std::mem::take(&mut self.unclaimed) {
             match &mut batch.stage {
                 Stage::Borrowed => self.begin_loan(&mut batch, jobs, timeline),
                 Stage::Answered(answers) => {
                     let answers = std::mem::take(answers);
-                    needless.extend(self.decide(&mut batch, &answers, jobs, timeline));
+                    needless.extend(self.decide(
+                        &mut batch,
+                        (&answers, &newest_ms),
+                        jobs,
+                        timeline,
+                    ));
                 }
                 Stage::Lent(_) | Stage::Waiting(_) => {}
             }
@@ -200,7 +211,7 @@ impl Custody {
     fn decide(
         &mut self,
         batch: &mut Batch,
-        answers: &[Vec<Owner>],
+        (answers, newest_ms): (&[Vec<Owner>], &BTreeMap<u64, i64>),
         jobs: &mut dyn Catalog,
         timeline: &Timeline,
     ) -> Vec<u64> {
@@ -228,6 +239,9 @@ impl Custody {
                 }
                 Verdict::Open => batch.scrapes.push(scrape),
                 Verdict::Ended if may_return => batch.scrapes.push(scrape),
+                // A later handover has the series that it ended with.
+                Verdict::Ended
+                    if newest_ms.get(&scrape.target.key) > Some(&scrape.timestamp_ms) => {}
                 // Its last owner ends it. Markers from here could overtake that node's samples.
                 Verdict::Ended if batch.borrowed.contains(&scrape.target.key) => {}
                 Verdict::Ended if !jobs.is_in_use(scrape.target.key) => ended.push(scrape),
