@@ -67,11 +67,13 @@ pub(crate) struct Fence {
     pub(crate) opened: Option<Opened>,
     /// Since when the holder has not answered, on the wall clock.
     pub(crate) unanswered_since_ms: Option<i64>,
-    /// This time and the next two are monotonic.
+    /// This time and the following ones are monotonic.
     pub(crate) closed_ms: u64,
     pub(crate) answered_ms: u64,
     /// Until then a crashed holder is waited for even if the receivers work.
     pub(crate) patient_until_ms: u64,
+    /// Until then the holder may take the targets for its own, and so is not asked what it lacks.
+    pub(crate) unaware_until_ms: u64,
 }
 
 /// How far a fence has opened for a silent holder. The lists have endpoints and tenants.
@@ -110,6 +112,7 @@ impl Fence {
             closed_ms: now.monotonic_ms,
             answered_ms: now.monotonic_ms,
             patient_until_ms: now.monotonic_ms + PATIENCE_MS,
+            unaware_until_ms: 0,
         }
     }
 

@@ -163,6 +163,7 @@ const RARE_LONG: &[u64] = &[
     57202150, // A lone node takes over while the samples that waited for it are being copied.
     94753146, // The only node that makes requests for a failing tenant crashes.
     7000117, // New samples pause just before the outage ends.
+    7000466, // A starved node answers before it knows that its targets have moved.
 ];
 
 #[test]

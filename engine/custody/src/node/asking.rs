@@ -195,7 +195,11 @@ impl Custody {
         if self.unaware_ms.contains_key(&pair.source.node) {
             return self.conclude(pair);
         }
-        let mut marks = Vec::from_iter(self.fences_of(&pair).filter_map(|one| one.mark.clone()));
+        let now_ms = self.now.monotonic_ms;
+        let asked = self
+            .fences_of(&pair)
+            .filter(|one| one.unaware_until_ms <= now_ms);
+        let mut marks = Vec::from_iter(asked.filter_map(|one| one.mark.clone()));
         marks.dedup();
         if marks.is_empty() {
             if self.fences_of(&pair).next().is_some() {

@@ -20,6 +20,8 @@ use std::sync::Arc;
 const USUAL_WAIT_MS: u64 = 1_500;
 /// How long the news of a node's return may take to spread.
 const PROBATION_MS: u64 = 1_500;
+/// How long a starved node may take to learn that its targets have moved.
+const STARVED_MS: u64 = 5_000;
 
 /// Logs, each with how many ms ago its holder last had targets.
 pub(super) type Logs = BTreeMap<Source, u64>;
@@ -247,7 +249,13 @@ impl Custody {
                 Source::own_log_of(&node),
                 self.now.unix_ms.abs_diff(until_ms),
             );
+            // It would leave out what it holds back of the targets, which matters in an outage.
+            let may_be_unaware = !others.is_empty() && log.1 < USUAL_WAIT_MS;
+            let (count, until_ms) = (self.own().fences.len(), self.now.monotonic_ms + STARVED_MS);
             self.close_at(&OWN, &place, log, self.by_shard(&keys), false);
+            if may_be_unaware && let Some(fence) = self.own().fences.get_mut(count) {
+                fence.unaware_until_ms = until_ms;
+            }
         }
         let moved = self.by_shard(&found.moved);
         (others.into_iter()).for_each(|log| self.close_at(&OWN, &place, log, moved.clone(), true));
