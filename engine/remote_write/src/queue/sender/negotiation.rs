@@ -75,7 +75,7 @@ impl ProtocolNegotiation {
 
     /// Whether `form` has a compression that the receiver has yet to read.
     pub(super) fn is_guess(&self, form: Form) -> bool {
-        !self.has_worked && form == self.preferred && form != self.plain()
+        !self.has_worked && form == self.form() && form != self.plain()
     }
 
     pub(super) fn is_fallback(&self, form: Form) -> bool {

@@ -246,6 +246,7 @@ fn rare_receivers_make_it_no_worse_either() {
         (5_004_610, "all targets are deferred at a rate limit"),
         (5_004_766, "a rate limit answers 413"),
         (5_009_696, "a short outage answers 413"),
+        (9_000_127, "batches in zstd are left after the fallback"),
     ] {
         assert_eq!(compare(World::new(seed)), Ok(()), "{what}");
     }
