@@ -321,6 +321,32 @@ fn all_nodes_may_restart_during_an_outage() {
 }
 
 #[test]
+fn a_log_without_records_moves_if_targets_have_passed_through_it() {
+    let Some(mut bed) = Bed::new() else { return };
+    bed.cut(&NAMES);
+    bed.start(0);
+    bed.wait_rounds(2);
+    let written = bed.scrapes();
+    bed.wait_rounds(1);
+    let seldom = bed.config(json!({"scrape_interval": "300d", "scrape_timeout": "1s"}));
+    bed.nodes[0].reload(&seldom);
+    for index in [1, 2] {
+        write_file(bed.file(NAMES[index], "config.yml"), &seldom);
+        bed.start(index);
+        node::wait_shared(&bed.nodes, TARGETS);
+    }
+    bed.nodes[1].stop();
+    let adopted = || {
+        let of = |at: usize| bed.nodes[at].metric("ringscrape_cluster_adopted_logs", &[]);
+        of(0) + of(2)
+    };
+    assert_eq!(adopted(), 1.0);
+    bed.cut(&[]);
+    bed.wait_arrived(0..written);
+    wait::until_true("the log is deleted", LIMIT, || adopted() == 0.0);
+}
+
+#[test]
 fn a_new_node_may_be_the_first_after_all_have_stopped_in_an_outage() {
     found_anew(false);
 }

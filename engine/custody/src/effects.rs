@@ -150,7 +150,7 @@ pub enum Reply {
     Marks(Vec<Mark>),
     /// By mark.
     Lacking(Vec<Vec<String>>),
-    /// By the identities of the endpoints that have unsent samples.
+    /// By the identities of the endpoints that have unsent samples or closed fences.
     Progress(BTreeMap<String, Progress>),
     /// The adopted log is not on the node: it has been sent, or it has moved on.
     Sent,

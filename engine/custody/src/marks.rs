@@ -126,6 +126,11 @@ impl Marks {
     /// A node that has stopped asking has crashed, or has opened its fence for another reason.
     pub(crate) fn is_any_awaited(&mut self, now: Now) -> bool {
         (self.awaited).retain(|_, asked_ms| now.monotonic_ms < *asked_ms + ASKED_MS_MAX);
+        self.was_any_awaited()
+    }
+
+    /// Like `is_any_awaited`, for a log whose shards have stopped, so that nobody can ask again.
+    pub(crate) fn was_any_awaited(&self) -> bool {
         !self.awaited.is_empty()
     }
 }

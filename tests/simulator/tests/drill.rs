@@ -164,6 +164,8 @@ const RARE_LONG: &[u64] = &[
     94753146, // The only node that makes requests for a failing tenant crashes.
     7000117, // New samples pause just before the outage ends.
     7000466, // A starved node answers before it knows that its targets have moved.
+    7000760, // A node leaves without a record, between two owners of a target.
+    7000788, // A log without records is waited for over an hour.
 ];
 
 #[test]

@@ -221,7 +221,8 @@ impl Custody {
         });
         own.destinations = [&self.destinations[..], &known].concat();
         own.destinations.retain(|one| !one.is_stored());
-        let lacking = self.endpoints.iter().filter(|one| lacks(&one.identity));
+        let is_needed = |identity: &str| lacks(identity) || self.is_link_for(identity);
+        let lacking = self.endpoints.iter().filter(|one| is_needed(&one.identity));
         (own.endpoints).extend(lacking.map(|one| (one.identity.clone(), endpoint_hash(one))));
         let all = self.unsent().map(|one| &*one.manifest).chain([&own]);
         BTreeMap::from_iter(all.map(|one| (one.log.clone(), one.passed_on(&self.endpoints))))

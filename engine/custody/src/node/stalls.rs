@@ -3,7 +3,7 @@
 //! Time counts only while this node could send and the holder does not advance. Opening a fence at
 //! any other time brings no sample sooner, and has the older ones refused.
 
-use super::{Custody, OWN, Pair};
+use super::{Custody, Log, OWN, Pair};
 use crate::effects::{Effect, Note, Reply, ShardQuestion, ShardState, Ticket};
 use crate::marks::time_of;
 use crate::protocol::{LogId, Mark, Progress, Question, split_lacking};
@@ -72,6 +72,22 @@ pub(super) fn update(stalls: &mut Stalls, lacking: &mut [(Mark, Vec<String>)]) {
     stalls.retain(|_, one| !one.entries.is_empty());
 }
 
+impl Log {
+    /// The time of the earliest fence that is known to stay closed for some of this endpoint.
+    fn earliest_fence_ms(&self, identity: &str) -> Option<u64> {
+        let stalls = self.inquiries.values().flat_map(|one| &one.stalls);
+        let answered = stalls.filter(|(_, one)| one.is_for(identity) && !one.is_given_up());
+        let silent = self.fences.iter().filter(|one| {
+            let mut closed = one.opened.iter().flat_map(|it| &it.closed);
+            closed.any(|entry| split_lacking(entry).0 == identity)
+        });
+        let ids = answered
+            .map(|((id, _), _)| *id)
+            .chain(silent.map(|one| one.id));
+        ids.map(|id| time_of(id).unwrap_or(0)).min()
+    }
+}
+
 impl Custody {
     /// What the holders last said to lack for the fences from before `at_ms`.
     pub(super) fn lacking_since(&self, at_ms: i64) -> Vec<String> {
@@ -79,6 +95,13 @@ impl Custody {
         let stalls = inquiries.flat_map(|one| &one.stalls);
         let old = stalls.filter(|((id, _), _)| time_of(*id) < Some(at_ms.unsigned_abs()));
         old.flat_map(|(_, one)| one.entries.clone()).collect()
+    }
+
+    /// Whether other nodes wait for the node's own log, which waits for a backlog of this endpoint.
+    /// It must then outlive the node even without a record: a target may have only passed through.
+    pub(super) fn is_link_for(&self, identity: &str) -> bool {
+        let own = &self.logs[&OWN];
+        own.marks.was_any_awaited() && own.earliest_fence_ms(identity).is_some()
     }
 
     /// Counts the time since the last review against the holder, if it is to blame.
@@ -140,16 +163,16 @@ impl Custody {
             let progress = |identity: &String| {
                 let own = queues.clone().filter(|one| one.identity == *identity);
                 let oldest = (own.clone()).filter_map(|one| one.stats.timestamp_ms_oldest_pending);
-                let stalls = log.inquiries.values().flat_map(|one| &one.stalls);
-                let waits = stalls.filter(|(_, one)| one.is_for(identity) && !one.is_given_up());
                 let progress = Progress {
                     oldest_ms: oldest.min(),
                     is_put_off: own.clone().any(|one| receivers::is_put_off(one, since_ms)),
-                    fence_ms: waits.map(|((id, _), _)| time_of(*id).unwrap_or(0)).min(),
+                    fence_ms: log.earliest_fence_ms(identity),
                 };
                 (identity.clone(), progress)
             };
-            let unsent = queues.clone().filter(|one| !one.is_drained);
+            let unsent = queues
+                .clone()
+                .filter(|one| !one.is_drained || log.earliest_fence_ms(&one.identity).is_some());
             let unsent = BTreeSet::from_iter(unsent.map(|one| &one.identity));
             let all = unsent.into_iter().map(progress).collect();
             this.finish(ticket, Reply::Progress(all));

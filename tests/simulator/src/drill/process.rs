@@ -313,15 +313,16 @@ impl Drill {
         self.nodes[id].adopters = self.adopters();
         let node = &mut self.nodes[id];
         let folder = &node.volume.folders[&None];
-        let own = (!folder.lacking.is_empty()).then(|| OwnLog {
+        let lacks = |name: &str| folder.lacking.iter().any(|one| one == name);
+        let manifests = |id: &str| {
+            (node.custody).manifests(id, lacks, folder.destinations.clone(), now(self.now_ms))
+        };
+        let is_needed = !folder.lacking.is_empty() || !manifests("")[""].endpoints.is_empty();
+        let own = is_needed.then(|| OwnLog {
             id: format!("{:016x}", self.random.next()),
             kept,
         });
-        let lacks = |name: &str| folder.lacking.iter().any(|one| one == name);
-        let own_id = own.as_ref().map_or("", |own| &own.id);
-        node.manifests =
-            node.custody
-                .manifests(own_id, lacks, folder.destinations.clone(), now(self.now_ms));
+        node.manifests = manifests(own.as_ref().map_or("", |own| &own.id));
         node.phase = Phase::Departing(Some(node.custody.depart(own, now(self.now_ms))));
         self.on_custody(id, |_, _| {});
     }
