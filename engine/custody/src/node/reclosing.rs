@@ -49,8 +49,9 @@ impl Custody {
             opened.closed = Vec::from_iter(BTreeSet::from_iter(both.cloned()));
             opened.failing = kept.to_vec();
             if !kept.is_empty() {
+                let is_outage = has_backlog || fence.patient_until_ms <= now.monotonic_ms;
                 // Probes show the end of an outage in which the receiver cannot be reached.
-                opened.trial_until_ms = if is_unreached {
+                opened.trial_until_ms = if is_unreached || !is_outage {
                     0
                 } else {
                     now.monotonic_ms + TRIAL_MS
