@@ -102,6 +102,8 @@ const RARE_SHAPED: &[u64] = &[
     234492728, // Two nodes send the same canary.
     234708552, // A node is killed just after its leave, and its peers get empty disks.
     7101384,   // Two nodes end a target, one with an outdated handover.
+    7300494,   // A dead node's group shows again just before all nodes stop.
+    7300676,   // A node crashes alone, and again with all others before it scrapes.
 ];
 
 #[test]

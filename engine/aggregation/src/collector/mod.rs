@@ -405,7 +405,12 @@ impl Collector {
     /// Whether another node has had time before `at_ms` to scrape a target that was given up.
     fn is_scraped_elsewhere(&self, source: &Source, at_ms: i64) -> bool {
         let owned = self.owned_elsewhere_ms(source);
-        owned.is_some_and(|(taken_ms, _)| at_ms - source.interval_ms - LATE_MS > taken_ms)
+        owned.is_some_and(|(taken_ms, own)| {
+            // Its node may have crashed alone, and once more when all did.
+            let first_ms = (source.dropped_ms.map(|ms| ms + own.delay_ms))
+                .filter(|ms| own.has_crashed && own.had_peers && *ms < self.process.previous_ms);
+            at_ms - source.interval_ms - LATE_MS > first_ms.unwrap_or(taken_ms)
+        })
     }
 
     /// Records when each target was dropped, and when it got another owner. Both times are derived

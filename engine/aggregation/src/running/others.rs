@@ -36,7 +36,13 @@ impl Others {
             return;
         };
         for (node, left_ms) in &takeovers.absent {
-            let owned_ms = takeovers.owned_ms(*left_ms);
+            let was_taken_over =
+                (self.groups).contains_key(&(node.clone(), *left_ms, Kind::Latest));
+            let owned_ms = match takeovers.owned_ms(*left_ms) {
+                // The other nodes have stopped only since.
+                i64::MAX if was_taken_over => left_ms + takeovers.delay_ms,
+                owned_ms => owned_ms,
+            };
             // Queries no longer see results that are older.
             if owned_ms == i64::MAX
                 || owned_ms - round_up(*left_ms, interval_ms) + interval_ms >= LOOKBACK_MS
