@@ -149,6 +149,11 @@ impl Arrivals {
         self.peers.remove(node);
     }
 
+    /// Whether a node has targets in the last view that is agreed.
+    pub(crate) fn is_staying(&self, node: &str) -> bool {
+        (self.timeline.iter()).any(|it| it.view_at(i64::MAX).index_of(node).is_some())
+    }
+
     pub(crate) fn note_handover(&mut self, keys: &[u64], now_ms: i64) {
         (self.seen).extend(keys.iter().map(|key| (*key, (Seen::HandedOver, now_ms))));
     }

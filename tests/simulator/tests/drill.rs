@@ -168,6 +168,7 @@ const RARE_LONG: &[u64] = &[
     7000466, // A starved node answers before it knows that its targets have moved.
     7000760, // A node leaves without a record, between two owners of a target.
     7000788, // A log without records is waited for over an hour.
+    7001037, // A handover comes just too late, from a node that then copies slowly.
 ];
 
 #[test]

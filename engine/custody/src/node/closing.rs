@@ -72,6 +72,8 @@ impl Custody {
             .saturating_add(1)
             .clamp(now.unix_ms, now.unix_ms + SKEW_MS_MAX);
         self.hold_overlap((&source, id_at(at_ms)), keys, last_ms);
+        let its = self.fences(&OWN).filter(|one| one.source == source);
+        its.for_each(|one| one.unaware_until_ms = 0);
         let (ticket, targets) = (self.ticket(), self.by_shard(keys));
         let fence = self.new_fence(source, id_at(at_ms), targets);
         self.unconfirmed

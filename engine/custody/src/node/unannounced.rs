@@ -250,7 +250,8 @@ impl Custody {
                 self.now.unix_ms.abs_diff(until_ms),
             );
             // It would leave out what it holds back of the targets, which matters in an outage.
-            let may_be_unaware = !others.is_empty() && log.1 < USUAL_WAIT_MS;
+            let may_be_unaware =
+                !others.is_empty() && log.1 < USUAL_WAIT_MS && self.arrivals.is_staying(&node);
             let (count, until_ms) = (self.own().fences.len(), self.now.monotonic_ms + STARVED_MS);
             self.close_at(&OWN, &place, log, self.by_shard(&keys), false);
             if may_be_unaware && let Some(fence) = self.own().fences.get_mut(count) {
