@@ -360,6 +360,16 @@ mod tests {
         }
     }
 
+    #[test]
+    fn a_founding_is_saved_without_a_fence() {
+        let places = [(7, [Position::new(1, 8), Position::new(2, 0)].into())];
+        let text = serde_json::to_string(&SavedFences::default().with_foundings(&places)).unwrap();
+        assert_eq!(text, r#"{"founded 7 1:8 2:0":[]}"#);
+        let saved: SavedFences = serde_json::from_str(&text).unwrap();
+        assert!(saved.is_empty());
+        assert_eq!(saved.foundings(), places);
+    }
+
     /// `0b7c0af` saves no `since_ms`, and `f3ba5ddf` sets it anew when the awaited log moves.
     #[test]
     fn a_fence_of_unknown_age_stays_earlier_than_all_others() {

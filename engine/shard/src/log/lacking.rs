@@ -115,3 +115,31 @@ impl Lacking {
         Ok(samples.min(all))
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use ringscrape_wal::scrape::Position;
+
+    #[test]
+    fn deferred_series_hide_no_request_of_another_tenant() {
+        let (low_water, highest_sent) = (Position::new(1, 0), Position::new(2, 0));
+        let part = |name: &str| Part {
+            name: name.into(),
+            low_water,
+            highest_sent,
+        };
+        let mut cursors = CursorSet::default();
+        cursors.configure(["main"], low_water, 0);
+        let behind = Behind {
+            cursor: cursors.iter().next().unwrap().clone(),
+            parts: ["team=a", "team=a deferred 0 7", "team=ab"]
+                .map(part)
+                .into(),
+            share: None,
+        };
+        let parts = behind.with_unacknowledged().parts;
+        let unsent_from = Vec::from_iter(parts.iter().map(|it| it.highest_sent));
+        assert_eq!(unsent_from, [highest_sent, highest_sent, low_water]);
+    }
+}

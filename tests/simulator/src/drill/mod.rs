@@ -205,7 +205,7 @@ impl Drill {
     fn play_all(&mut self) {
         let quiet_ms =
             QUIET_MS + self.long.catch_up_ms + 3 * (self.world.interval_ms - targets::INTERVAL_MS);
-        // Results take much of a `rate_limit`, so what has waited for a crash loop is slow to drain.
+        // Results take much of a `rate_limit`, so what has waited for a crash loop drains slowly.
         let is_slow = self.database.is_some()
             && self.setup.entries.iter().any(|one| one.has_rate_limit)
             && self

@@ -160,7 +160,7 @@ impl Sender {
                 .iter()
                 .filter(|at| window.get(**at).is_limited)
                 .count();
-            // The pause leaves requests to other targets. Without any, it would only waste the rate.
+            // The pause leaves requests to other targets. Without any, it only wastes the rate.
             let has_others = (self.flow.trouble.head_ms)
                 .is_some_and(|at_ms| now.monotonic_ms < at_ms + APART_MS / 2);
             let pause_ms = LIMITED_PAUSE_MS * limited.div_ceil(LIMITED_BATCHES).max(1) as u64;
