@@ -36,7 +36,8 @@ const SLOW_PAUSE_MS: u64 = 5_000;
 const AGAIN_MS: u64 = 1_500;
 /// How long a node that answers may take to learn that it was declared dead. Until then it takes
 /// the targets for its own, and would leave out what it holds back of them.
-const UNAWARE_MS: u64 = 1_500;
+/// The second value holds while it has not joined again.
+const UNAWARE_MS: (u64, u64) = (1_500, PATIENCE_MS);
 const NOTE_AFTER_MS: u64 = 3_000;
 /// While a holder has been silent for this long, so many peers are asked for notices, this often.
 const CATCH_UP_MS: u64 = 2_000;
@@ -159,7 +160,7 @@ impl Custody {
             }
             reply => {
                 if let Some((node, _)) = this.deaths_ms.remove_entry(&pair.source.node) {
-                    (this.unaware_ms).insert(node, this.now.monotonic_ms + UNAWARE_MS);
+                    (this.unaware_ms).insert(node, this.now.monotonic_ms);
                 }
                 this.minority.unheard.remove(&pair.source.node);
                 then(this, pair, reply)
@@ -191,10 +192,23 @@ impl Custody {
     }
 
     fn ask_lacking(&mut self, pair: Pair) {
-        (self.unaware_ms).retain(|_, until_ms| self.now.monotonic_ms < *until_ms);
-        if self.unaware_ms.contains_key(&pair.source.node) {
-            return self.conclude(pair);
+        let now_ms = self.now.monotonic_ms;
+        (self.unaware_ms).retain(|_, since_ms| now_ms < *since_ms + UNAWARE_MS.1);
+        match self.unaware_ms.get(&pair.source.node) {
+            None => self.ask_aware(pair),
+            Some(since_ms) if now_ms < since_ms + UNAWARE_MS.0 => self.conclude(pair),
+            Some(_) => self.with_members(|this, members| {
+                let is_back = |it: &Member| it.name == pair.source.node && it.is_running;
+                if !members.iter().flatten().any(is_back) {
+                    return this.conclude(pair);
+                }
+                this.unaware_ms.remove(&pair.source.node);
+                this.ask_aware(pair);
+            }),
         }
+    }
+
+    fn ask_aware(&mut self, pair: Pair) {
         let now_ms = self.now.monotonic_ms;
         let asked = self
             .fences_of(&pair)
@@ -434,6 +448,9 @@ impl Custody {
             self.with_states(log, since_ms - USUAL_LAG_MS, move |this, shards| {
                 if this.minority.doubts(&holder) {
                     let mut behind = receivers::behind(&shards, true, this.now.unix_ms);
+                    // The majority may have tenants for which this node has made no request.
+                    let whole = receivers::behind(&shards, by_tenant, this.now.unix_ms);
+                    behind.extend(whole.into_iter().filter(|it| !this.takes_other_tenants(it)));
                     behind.extend(this.unreached.iter().cloned());
                     kept.extend(this.minority.lacking(behind, this.now.monotonic_ms));
                 }

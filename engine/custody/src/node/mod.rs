@@ -142,7 +142,7 @@ pub struct Custody {
     put_off: BTreeMap<String, u64>,
     /// When the cluster has lately declared each of these nodes dead. They have not answered since.
     deaths_ms: BTreeMap<String, u64>,
-    /// Until when each of those that has answered after all may not know of its death.
+    /// When each of those has answered after all, if it may not know of its death yet.
     unaware_ms: BTreeMap<String, u64>,
     minority: minority::Minority,
     skips_crash_wait: bool,
