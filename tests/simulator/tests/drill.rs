@@ -104,6 +104,8 @@ const RARE_SHAPED: &[u64] = &[
     7101384,   // Two nodes end a target, one with an outdated handover.
     7300494,   // A dead node's group shows again just before all nodes stop.
     7300676,   // A node crashes alone, and again with all others before it scrapes.
+    7408411,   // Two clusters scrape one slot after a restart of all.
+    7408913,   // A last owner stops for good just as it is asked for inputs.
 ];
 
 #[test]
@@ -169,6 +171,8 @@ const RARE_LONG: &[u64] = &[
     7000760, // A node leaves without a record, between two owners of a target.
     7000788, // A log without records is waited for over an hour.
     7001037, // A handover comes just too late, from a node that then copies slowly.
+    7001587, // A node behind a partition has no request for one failing tenant.
+    7002591, // A starved node learns of its death only after 35 s.
 ];
 
 #[test]

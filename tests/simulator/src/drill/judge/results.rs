@@ -112,6 +112,9 @@ impl Drill {
             if *at_ms < START_MS + WARM_MS && raw.is_some_and(|it| it.contains_key(at_ms)) {
                 continue;
             }
+            if node.is_empty() && self.is_scraped_twice_at_restart(labels, *at_ms) {
+                continue;
+            }
             if *bits == STALE_NAN_BITS && node.is_empty() && self.has_come_back(labels, *at_ms) {
                 continue;
             }
@@ -132,6 +135,14 @@ impl Drill {
         if database.is_misrouted {
             watch.add(Rule::Misrouted, (0, self.now_ms), None);
         }
+    }
+
+    /// Whether two nodes have this raw sample, because each has founded a cluster after a restart.
+    fn is_scraped_twice_at_restart(&self, labels: &str, at_ms: Ms) -> bool {
+        let scrapes = (self.books.records.iter())
+            .filter(|one| one.samples != 0 && one.timestamp_ms == at_ms)
+            .filter(|one| labels.ends_with(&text_of(&labels_of(&one.target, ""))));
+        self.all_stopped().contains(&at_ms) && scrapes.count() > 1
     }
 
     /// Whether a removed target with this raw series was scraped again before its markers for
@@ -157,12 +168,10 @@ impl Drill {
     /// killed or paused in between, or has ended without its files.
     fn has_lost_past(&self, known_ms: Ms, scrape: &Record) -> bool {
         let pauses = self.faults.iter().filter(|one| one.kind == Kind::Pause);
-        let ends = self
-            .kills
-            .iter()
-            .chain(&self.books.markers_lost)
-            .chain(&self.books.inputs_lost);
+        let ends = self.kills.iter().chain(&self.books.markers_lost);
         let mut crashes = (ends.map(|(_, at_ms)| (*at_ms, *at_ms)))
+            // The question for the inputs follows the scrape.
+            .chain((self.books.inputs_lost.iter()).map(|(_, at_ms)| (at_ms - SECOND / 2, *at_ms)))
             .chain(pauses.map(|one| (one.from_ms, one.to_ms)));
         !scrape.continues
             && crashes.any(|(from_ms, to_ms)| {
