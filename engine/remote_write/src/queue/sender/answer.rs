@@ -167,6 +167,9 @@ impl Sender {
         let is_plain = self.flow.window.get(sequence).form == self.negotiation.plain();
         match (reading, asked_after.filter(|_| !is_plain)) {
             (Reading::Read, _) => self.act(sequence, id, result, now),
+            // A success that has ignored the body must not count as one.
+            (Reading::Unsupported, _)
+                if message == Message::V2 && self.action(result) == Action::Done => {}
             // It is still open whether the samples or their form were refused.
             (_, Some(failure))
                 if message == Message::V2
