@@ -9,8 +9,9 @@ use std::collections::{BTreeMap, BTreeSet};
 
 /// A receiver that has failed for this long counts as down.
 const DOWN_AFTER_MS: i64 = 2_000;
-/// A failed request is repeated within this time, unless its queue has paused until a fence opens.
-const OUTDATED_AFTER_MS: i64 = 35_000;
+/// An older response says nothing: its queue may have paused until a fence opens. A shorter time
+/// would not outlast a `Retry-After` of a minute.
+const OUTDATED_AFTER_MS: i64 = 100_000;
 /// An endpoint with less lag is not behind.
 pub(crate) const USUAL_LAG_MS: i64 = 10_000;
 /// A target is first scraped within this time, since longer intervals would leave gaps in queries.
@@ -162,8 +163,8 @@ mod tests {
             awaits_first_success: false,
             endpoints: vec![endpoint],
         }];
-        let counts = [1_000, 600_000].map(|now_ms| behind(&shards, false, now_ms).len());
-        assert_eq!(counts, [1, 0]);
+        let counts = [1_000, 65_000, 600_000].map(|now_ms| behind(&shards, false, now_ms).len());
+        assert_eq!(counts, [1, 1, 0]);
     }
 
     #[test]
