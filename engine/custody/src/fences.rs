@@ -7,7 +7,7 @@ use ringscrape_cluster::Now;
 use ringscrape_remote_write::internal::EVERY_TARGET;
 use ringscrape_wal::scrape::Position;
 use serde::{Deserialize, Serialize};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 /// How long a holder that has crashed is waited for in any case. A supervisor restarts a process in
@@ -80,9 +80,9 @@ pub(crate) struct Fence {
 #[derive(Debug)]
 pub(crate) struct Opened {
     /// Those for which it has always stayed closed.
-    pub(crate) closed: Vec<String>,
+    pub(crate) closed: Arc<BTreeSet<String>>,
     /// Those to which this node could not send at the latest look.
-    pub(crate) failing: Vec<String>,
+    pub(crate) failing: Arc<BTreeSet<String>>,
     /// Until this monotonic time it is kept, even if nothing fails.
     pub(crate) trial_until_ms: u64,
 }

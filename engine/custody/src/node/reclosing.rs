@@ -10,14 +10,15 @@ use crate::fences::{Fence, Opened, PATIENCE_MS};
 use crate::protocol::{LogId, split_lacking};
 use crate::receivers::USUAL_LAG_MS;
 use std::collections::BTreeSet;
+use std::sync::Arc;
 
 /// The failure of a request is known to all nodes within this time.
 const TRIAL_MS: u64 = 20_000;
 /// An entry that names no endpoint. The shards open a fence for all, but do not forget it.
 const ON_TRIAL: &str = "\0on trial";
 
-fn covers(all: &[String], entry: &str) -> bool {
-    (all.iter()).any(|one| one == entry || one == split_lacking(entry).0)
+fn covers(all: &BTreeSet<String>, entry: &str) -> bool {
+    all.contains(entry) || all.contains(split_lacking(entry).0)
 }
 
 impl Custody {
@@ -33,21 +34,25 @@ impl Custody {
         let before_ms = now.unix_ms - PATIENCE_MS as i64 - USUAL_LAG_MS;
         let has_backlog =
             (self.all_fences()).any(|it| it.mark.is_some() && it.since_ms() < before_ms);
+        // Each shard names each failing tenant, and many fences share the list.
+        let kept = Arc::new(BTreeSet::from_iter(kept.iter().cloned()));
         let mut tried = BTreeSet::new();
         for fence in self.fences(log).filter(|one| due.contains(&one.number)) {
             let opened = fence.opened.get_or_insert_with(|| Opened {
-                closed: kept.to_vec(),
-                failing: Vec::new(),
+                closed: kept.clone(),
+                failing: kept.clone(),
                 trial_until_ms: if has_backlog {
                     now.monotonic_ms + TRIAL_MS
                 } else {
                     0
                 },
             });
-            let both = opened.closed.iter().chain(kept);
-            let both = both.filter(|it| covers(&opened.closed, it) && covers(kept, it));
-            opened.closed = Vec::from_iter(BTreeSet::from_iter(both.cloned()));
-            opened.failing = kept.to_vec();
+            if opened.failing != kept {
+                let both = opened.closed.union(&kept);
+                let both = both.filter(|it| covers(&opened.closed, it) && covers(&kept, it));
+                opened.closed = Arc::new(both.cloned().collect());
+                opened.failing = kept.clone();
+            }
             if !kept.is_empty() {
                 let is_outage = has_backlog || fence.patient_until_ms <= now.monotonic_ms;
                 // Probes show the end of an outage in which the receiver cannot be reached.
@@ -81,7 +86,7 @@ impl Custody {
             });
         for (fence, question, failing) in Vec::from_iter(again) {
             self.ask_shards(&pair.log, question, |_, _| {});
-            let (log, lacking) = (pair.log.clone(), failing.into());
+            let (log, lacking) = (pair.log.clone(), failing.iter().cloned().collect());
             self.effects.push(Effect::Release {
                 log,
                 fence,

@@ -78,7 +78,7 @@ impl Log {
         let stalls = self.inquiries.values().flat_map(|one| &one.stalls);
         let answered = stalls.filter(|(_, one)| one.is_for(identity) && !one.is_given_up());
         let silent = self.fences.iter().filter(|one| {
-            let mut closed = one.opened.iter().flat_map(|it| &it.closed);
+            let mut closed = one.opened.iter().flat_map(|it| it.closed.iter());
             closed.any(|entry| split_lacking(entry).0 == identity)
         });
         let ids = answered
