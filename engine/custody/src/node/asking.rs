@@ -17,7 +17,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 /// About the time that a machine needs to restart.
-const SILENCE_MS_MAX: u64 = 5 * 60_000;
+pub(super) const SILENCE_MS_MAX: u64 = 5 * 60_000;
 /// For this long, the failure of one tenant keeps a silent holder's fences closed for the tenants
 /// that have made no request. They may be healthy, and only a request can show that.
 const UNTRIED_MS_MAX: u64 = 3_600_000;
@@ -601,6 +601,7 @@ impl Custody {
             let pause_ms = resting.map(|one| one.pause_ms).min().unwrap_or(0);
             this.catch_up_ms = Some(this.now.monotonic_ms + CATCH_UP_MS.max(pause_ms));
             if let Some(all) = &members {
+                this.wait_for_last_owners(all);
                 this.note_vanished(all);
                 this.ask_put_off(all);
             }

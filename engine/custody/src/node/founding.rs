@@ -4,11 +4,12 @@
 //! the place of the *founding*, over restarts and adoptions. Until the first samples from there on
 //! are sent, each node that returns gets a fence at that place.
 
+use super::asking::SILENCE_MS_MAX;
 use super::unannounced::Logs;
 use super::{Custody, OWN};
 use crate::arrivals::Peers;
-use crate::effects::{Reply, ShardQuestion};
-use crate::fences::{GONE_MS, Place, by_shard};
+use crate::effects::{Member, Reply, ShardQuestion};
+use crate::fences::{GONE_MS, Place, START_MS, by_shard};
 use crate::marks::time_of;
 use crate::protocol::LogId;
 use crate::receivers;
@@ -89,6 +90,20 @@ impl Custody {
                     by_shard(&[EVERY_TARGET], place.1.len()),
                     true,
                 );
+            }
+        }
+    }
+
+    /// The last owners answer nothing while they flush their backlogs, but gossip still hears them.
+    pub(super) fn wait_for_last_owners(&mut self, members: &[Member]) {
+        let (first, until_ms) = (self.first_fences, self.now.monotonic_ms + START_MS);
+        for fence in self
+            .fences(&OWN)
+            .filter(|it| Some(it.id) == first && it.opened.is_none())
+        {
+            if (members.iter()).any(|it| it.is_running && it.name == fence.source.node) {
+                let until_ms = until_ms.min(fence.answered_ms + SILENCE_MS_MAX);
+                fence.patient_until_ms = fence.patient_until_ms.max(until_ms);
             }
         }
     }

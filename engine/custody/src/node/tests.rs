@@ -897,6 +897,23 @@ fn a_peer_can_show_that_only_one_tenant_fails() {
 }
 
 #[test]
+fn a_first_owner_waits_for_a_last_one_that_is_slow_to_stop() {
+    for (members, seconds) in [(vec![], 15), (vec!["b"], 200)] {
+        let mut cluster = Cluster::of(&["a"]);
+        cluster.members = vec![vec!["b"]];
+        cluster.with("a", |custody, now| {
+            custody.first_fences = Some(crate::marks::id_at(now.unix_ms));
+            custody.follow_all(now);
+        });
+        cluster.run(120);
+        assert!(cluster.waits_for("a").contains(&"b".to_owned()));
+        cluster.members = vec![members];
+        cluster.run(seconds);
+        assert!(!cluster.waits_for("a").contains(&"b".to_owned()));
+    }
+}
+
+#[test]
 fn a_lost_answer_does_not_hold_a_fence_until_its_timeout() {
     let mut cluster = Cluster::of(&["a", "b"]);
     cluster.hand_over("b", "a", 1);
