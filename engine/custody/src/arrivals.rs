@@ -158,6 +158,11 @@ impl Arrivals {
         (self.seen).extend(keys.iter().map(|key| (*key, (Seen::HandedOver, now_ms))));
     }
 
+    /// Lets these targets begin as if they had no handover, unless another arrives.
+    pub(crate) fn doubt_handover(&mut self, keys: impl Iterator<Item = u64>) {
+        keys.for_each(|key| _ = self.seen.remove(&key));
+    }
+
     pub(crate) fn is_handed_over(&self, key: u64) -> bool {
         matches!(self.seen.get(&key), Some((Seen::HandedOver, _)))
     }

@@ -19,6 +19,8 @@ const RARE: &[u64] = &[
     30012198,  // The same, while only some requests fail.
     163544348, // Two nodes take a target over in an outage, and one makes up for a missed slot.
     188568850, // A removed target is lent to one node twice, and moves on.
+    218985899, // A restarted node hands over an old scrape, and the last owner hands over none.
+    218985918, // Labels change three times in four seconds, while their nodes leave.
     233528390, // A restarted node that cannot reach its targets finds them minutes later.
 ];
 
@@ -99,6 +101,7 @@ const RARE_SHAPED: &[u64] = &[
     35005129,  // A node returns from a crash just as all others stop.
     35005266,  // A disk with a backlog is lost just after a restart.
     35008463,  // A new node joins while the last owners are stopping.
+    218985918, // Labels change three times in four seconds, while their nodes leave.
     234492728, // Two nodes send the same canary.
     234708552, // A node is killed just after its leave, and its peers get empty disks.
     7101384,   // Two nodes end a target, one with an outdated handover.

@@ -1,7 +1,7 @@
 //! Takes the handovers of other nodes, and forwards those whose targets have gone elsewhere.
 
 use super::Custody;
-use super::unclaimed::Batch;
+use super::unclaimed::{Batch, last_owners};
 use crate::catalog::{Catalog, Scrapes, keys};
 use crate::effects::{Effect, Reply, ShardNews, Ticket};
 use crate::protocol::{Passage, Source};
@@ -64,7 +64,11 @@ impl Custody {
                 self.borrow(batch, |_| {});
             }
             Passage::PassOn { .. } => {
-                let mut owners = jobs.owners(&batch.scrapes, view).into_iter();
+                let owners = last_owners(&batch.scrapes, jobs, timeline, now);
+                if (owners.iter()).any(|it| matches!(it, Owner::Node(name) if *name != self.me)) {
+                    batch.hurry(now);
+                }
+                let mut owners = owners.into_iter();
                 let me = Some(Owner::Node(self.me.clone()));
                 let own = Vec::from_iter(batch.scrapes.extract_if(.., |_| owners.next() == me));
                 jobs.count_missed(&own);
@@ -86,7 +90,11 @@ impl Custody {
                 let owner = owner.filter(|it| *it != batch.from && *it != self.me)?;
                 Some((last.clone(), last.target.key, owner))
             });
-        self.forward(batch, passing.collect());
+        let passing = Vec::from_iter(passing);
+        // If one is outdated, as from the log of a restarted node, that owner scrapes before this
+        // node does, and may send no handover.
+        (self.arrivals).doubt_handover(passing.iter().map(|(_, key, _)| *key));
+        self.forward(batch, passing);
     }
 
     /// Leaves in the batch only the targets that no job has. If another target has the same labels,

@@ -72,10 +72,26 @@ impl Batch {
         }
     }
 
-    fn hurry(&mut self, now: Now) {
+    pub(super) fn hurry(&mut self, now: Now) {
+        self.ask_by(now.unix_ms, now);
+    }
+
+    /// Has the peers asked soon after this time on the wall clock, at the latest.
+    fn ask_by(&mut self, unix_ms: i64, now: Now) {
         if let Stage::Waiting(at_ms) = &mut self.stage {
-            *at_ms = (*at_ms).min(now.monotonic_ms + SPREAD_MS);
+            let left_ms = unix_ms.max(now.unix_ms).abs_diff(now.unix_ms);
+            *at_ms = (*at_ms).min(now.monotonic_ms + left_ms + SPREAD_MS);
         }
+    }
+
+    /// If the sender's settings are going to be in force again: the views before and after that,
+    /// and when the first of them begins.
+    fn interlude<'a>(&self, timeline: &'a Timeline, now: Now) -> Option<(i64, [&'a View; 2])> {
+        let mut pairs = timeline.views().array_windows();
+        let [(since_ms, before), (_, after)] = pairs.find(|[(_, before), (from_ms, after)]| {
+            *from_ms > now.unix_ms && restores_settings(&self.from, before, after)
+        })?;
+        self.may_forward.then_some((*since_ms, [before, after]))
     }
 }
 
@@ -83,6 +99,39 @@ impl Batch {
 fn coming(timeline: &Timeline, now: Now) -> impl Iterator<Item = &View> {
     let times = std::iter::successors(Some(now.unix_ms), |at| timeline.next_change_ms(*at));
     times.map(|at_ms| &**timeline.view_at(at_ms))
+}
+
+/// The targets' owners in the last view for which this node can tell.
+pub(super) fn last_owners(
+    scrapes: &Scrapes,
+    jobs: &dyn Catalog,
+    timeline: &Timeline,
+    now: Now,
+) -> Vec<Owner> {
+    let mut last = vec![Owner::Undecided; scrapes.len()];
+    for view in coming(timeline, now) {
+        for (last, owner) in last.iter_mut().zip(jobs.owners(scrapes, view)) {
+            if owner != Owner::Undecided || *last == Owner::NotFound {
+                *last = owner;
+            }
+        }
+    }
+    last
+}
+
+/// Whether settings of `node` come into force with the view `after`.
+fn restores_settings(node: &str, before: &View, after: &View) -> bool {
+    let member = after.index_of(node).map(|at| &after.members()[at as usize]);
+    member
+        .iter()
+        .flat_map(|one| one.stage.jobs.iter())
+        .any(|own| {
+            let holds = |it: &View| {
+                it.job(own.job)
+                    .is_some_and(|it| it.is_in_force(own.config_hash))
+            };
+            holds(after) && !holds(before)
+        })
 }
 
 impl Custody {
@@ -125,12 +174,34 @@ impl Custody {
                         jobs,
                         timeline,
                     ));
+                    self.send_back(&mut batch, jobs, timeline);
                 }
                 Stage::Lent(_) | Stage::Waiting(_) => {}
             }
             self.keep_unclaimed(batch);
         }
         needless
+    }
+
+    /// Returns targets to their previous owner if its settings are going to replace this node's
+    /// again. No other peer may have those, and this node may be leaving.
+    fn send_back(&mut self, batch: &mut Batch, jobs: &dyn Catalog, timeline: &Timeline) {
+        let Some((since_ms, views)) = batch.interlude(timeline, self.now) else {
+            return;
+        };
+        if since_ms > self.now.unix_ms {
+            // Until then, that node would take them for part of its present assignment.
+            return batch.ask_by(since_ms, self.now);
+        }
+        let [before, after] = views.map(|view| jobs.owners(&batch.scrapes, view));
+        let mut owners = before.into_iter().zip(after);
+        let returning = Vec::from_iter(batch.scrapes.extract_if(.., |last| {
+            owners.next() == Some((Owner::NotFound, Owner::Undecided))
+                && !batch.borrowed.contains(&last.target.key)
+        }));
+        if !returning.is_empty() {
+            self.pass_on(&batch.from, batch, returning);
+        }
     }
 
     pub(super) fn keep_unclaimed(&mut self, batch: Batch) {
@@ -178,6 +249,8 @@ impl Custody {
         // that has been called off. After the next one, no peer could name the owner.
         if coming(timeline, self.now).all(is_foreign) {
             batch.hurry(self.now);
+        } else if let Some((since_ms, _)) = batch.interlude(timeline, self.now) {
+            batch.ask_by(since_ms, self.now);
         }
     }
 
@@ -222,14 +295,14 @@ impl Custody {
         };
         batch.stage = Stage::Waiting(now_ms + unclaimed::pause_ms(ages.arrived_ms));
         let views = Vec::from_iter(coming(timeline, self.now).map(|it| jobs.owners(&scrapes, it)));
-        let (own, earlier) = views.split_last().expect("BUG: there is no current view");
+        let own = last_owners(&scrapes, jobs, timeline, self.now);
         let (loans, mut by_owner) = (jobs.loans(&scrapes), BTreeMap::<&str, Scrapes>::new());
         let (mut ended, mut needless) = (Vec::new(), Vec::new());
         for (index, scrape) in scrapes.into_iter().enumerate() {
             let of_peers = Vec::from_iter(answers.iter().map(|all| all.get(index)));
             // Peers answer for the last view. Until that, other settings may bring the target back.
             let may_return = own[index] == Owner::NotFound
-                && earlier.iter().any(|all| all[index] == Owner::Undecided);
+                && views.iter().any(|all| all[index] == Owner::Undecided);
             match unclaimed::decide((&self.me, &own[index]), loans[index], &of_peers, ages) {
                 Verdict::GiveBack => needless.push(scrape.target.key),
                 Verdict::GoesTo(owner) => by_owner.entry(owner).or_default().push(scrape),

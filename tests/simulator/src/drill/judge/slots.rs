@@ -12,6 +12,22 @@ const SLOTS_PER_CRASH: i64 = 2;
 const DISCOVERY_MS: Ms = SECOND;
 
 impl Drill {
+    /// The gaps in series that have gone on without markers, after other labels held for a moment.
+    fn skipped_for_other_labels(&self, scrapes: &[&Record]) -> i64 {
+        let runs = Vec::from_iter(scrapes.chunk_by(|a, b| a.target.key == b.target.key));
+        let gap = |[before, _, after]: &[&[&Record]; 3]| {
+            let (last, next) = (before.last()?, after[0]);
+            let (slots, between) = (last.target.slots(), last.logged_ms..next.logged_ms);
+            let has_ended = self.books.records.iter().any(|it| {
+                (it.target.key, it.samples) == (last.target.key, 0)
+                    && between.contains(&it.logged_ms)
+            });
+            let slots = slots.number_at(next.timestamp_ms) - slots.number_at(last.timestamp_ms);
+            (!has_ended).then_some((slots - 1).max(0))
+        };
+        runs.array_windows().filter_map(gap).sum()
+    }
+
     pub(super) fn check_slots(&self, watch: &mut Watch) {
         let mut scrapes = vec![Vec::<&Record>::new(); self.world.lives.len()];
         for record in self.books.records.iter().filter(|one| one.samples != 0) {
@@ -45,6 +61,7 @@ impl Drill {
                     (missed, at_ms) = (missed + count, from_ms);
                 }
             }
+            doubtful += self.skipped_for_other_labels(scrapes);
             // The next process cannot know of a scrape that a kill has taken with it.
             let is_gone = |one: &&&Record| matches!(one.end, Some(End::Unwritten(_)));
             doubtful += scrapes.iter().filter(is_gone).count() as i64;
