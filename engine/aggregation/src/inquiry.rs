@@ -23,6 +23,8 @@ pub(crate) enum Finding {
     Outdated,
     /// It cannot tell yet.
     Later,
+    /// For `Reason::Kept`, the parcel only says when the target was removed. Older releases read
+    /// that as `Outdated`.
     Inputs(Box<Parcel>),
 }
 

@@ -161,12 +161,15 @@ impl Collector {
         self.sources.iter().filter_map(want).collect()
     }
 
-    /// Stops counting a kept target, because another node scrapes it now.
-    pub(crate) fn stop_keeping(&mut self, key: u64) {
+    /// Stops counting a kept target, because another node has `removed` it, or else scrapes it now.
+    pub(crate) fn stop_keeping(&mut self, key: u64, removed: Option<(i64, bool)>) {
         if let Some(number) = self.sources.of(key)
             && let Some(due_ms) = self.due_ms(&self.sources[number])
         {
-            self.sources[number].left_ms = Some(due_ms);
+            match removed {
+                Some(_) => self.sources[number].removed = removed,
+                None => self.sources[number].left_ms = Some(due_ms),
+            }
         }
     }
 

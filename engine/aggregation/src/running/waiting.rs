@@ -53,6 +53,8 @@ pub(super) struct Waiting {
     due: Vec<Want>,
     /// Parcels, and when they were made. They are kept because an answer may be lost.
     given: BTreeMap<Want, (Parcel, i64)>,
+    /// The times of the targets' last staleness markers, while another node may be keeping them.
+    ended_ms: BTreeMap<u64, i64>,
     /// When inputs were last seen to be lost in a way that the cluster does not know of.
     pub(super) lost_ms: i64,
 }
@@ -161,6 +163,9 @@ impl Running {
     fn apply(&mut self, key: u64, news: News) {
         match news {
             News::Scrape(scrape, facts) => {
+                if scrape.layout.len == 0 && self.may_others_keep() {
+                    self.waiting.ended_ms.insert(key, scrape.timestamp_ms);
+                }
                 if self.collector.add(&scrape, facts) {
                     self.timeout_ms = self.timeout_ms.max(facts.timeout_ms);
                 }
@@ -168,6 +173,12 @@ impl Running {
             News::Parcel(parcel, at_ms) => self.collector.import(*parcel, at_ms),
             News::Note(note, at_ms) => self.collector.note(key, &note, at_ms),
         }
+    }
+
+    /// Whether the cluster has lately been without owners.
+    fn may_others_keep(&self) -> bool {
+        let process = &self.collector.process;
+        (process.takeovers.iter()).any(|own| own.founded_ms > process.now_ms - LOOKBACK_MS)
     }
 
     fn end_wait(&mut self, key: u64) -> std::vec::IntoIter<News> {
@@ -235,6 +246,9 @@ impl Running {
         self.waiting.scanned_ms = now_ms;
         self.pack(Vec::new());
         self.waiting.given.retain(|_, (_, at_ms)| !is_over(*at_ms));
+        if !self.may_others_keep() {
+            self.waiting.ended_ms.clear();
+        }
         let undisputed_ms = self.collector.undisputed_ms();
         self.waiting.overdue = match undisputed_ms {
             i64::MAX => Vec::new(),
@@ -349,7 +363,7 @@ impl Running {
             let last_ms = self.collector.last_ms(want.key);
             let has_had = !want.is_promised() && last_ms.is_some();
             if want.reason == Reason::Kept {
-                targets.extend((last_ms > Some(want.at_ms)).then_some((*want, Finding::Outdated)));
+                targets.extend(self.fate_of_kept(*want).map(|finding| (*want, finding)));
             } else if self.waiting.targets.get(&want.key).is_some_and(goes_first)
                 || !is_replayed
                 || has_had && self.is_undecided()
@@ -379,6 +393,17 @@ impl Running {
         }
     }
 
+    /// Whether this node has scraped or ended a target since the one that keeps it.
+    fn fate_of_kept(&self, want: Want) -> Option<Finding> {
+        if self.collector.last_ms(want.key) > Some(want.at_ms) {
+            return Some(Finding::Outdated);
+        }
+        let ended_ms = *self.waiting.ended_ms.get(&want.key)?;
+        let mut parcel = Parcel::default();
+        parcel.source.removed = Some((ended_ms, false));
+        (ended_ms > want.at_ms).then(|| Finding::Inputs(parcel.into()))
+    }
+
     /// Takes what the nodes have found of the targets that they were `asked` for. `jobs_hash` is
     /// that of this node.
     pub(crate) fn hear(
@@ -391,7 +416,12 @@ impl Running {
         for want in asked {
             let findings = Vec::from_iter(answers.iter().filter_map(|own| own.targets.get(want)));
             if want.reason == Reason::Kept && !findings.is_empty() {
-                self.collector.stop_keeping(want.key);
+                let removals = findings.iter().map(|one| match one {
+                    Finding::Inputs(own) => own.source.removed,
+                    _ => None,
+                });
+                self.collector
+                    .stop_keeping(want.key, removals.min().flatten());
             }
             let wait = self.waiting.targets.get_mut(&want.key);
             let Some(wait) = wait.filter(|own| own.want == *want) else {
