@@ -110,6 +110,7 @@ const RARE_SHAPED: &[u64] = &[
     7300676,   // A node crashes alone, and again with all others before it scrapes.
     7408411,   // Two clusters scrape one slot after a restart of all.
     7408913,   // A last owner stops for good just as it is asked for inputs.
+    8202983,   // A last owner returns, and is paused before it has targets again.
 ];
 
 #[test]

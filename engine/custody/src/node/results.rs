@@ -45,6 +45,8 @@ pub(super) struct Results {
     /// The nodes that have lost their targets without a handover, each with the time of the loss
     /// and whether it is running.
     former: BTreeMap<String, (i64, bool)>,
+    /// Those of them that are about to get targets again, each with the same time.
+    returning: BTreeMap<String, i64>,
     /// The nodes that are about to get targets, while no node has any.
     next_owners: BTreeSet<String>,
     /// When the previous run last saw other nodes with targets, until this one has seen any.
@@ -161,8 +163,18 @@ impl Results {
             self.takeovers.left_ms = self.takeovers.left_ms.max(left_ms);
             self.former.entry(name).or_insert((left_ms, false)).0 = left_ms;
         }
+        // A last owner that crashes before its targets are back takes their inputs with it.
+        for (name, left_ms) in std::mem::take(&mut self.returning) {
+            if left_ms <= self.takeovers.founded_ms {
+                self.former.entry(name).or_insert((left_ms, false));
+            }
+        }
         for name in (begun - 1..views.len()).flat_map(others) {
-            self.former.remove(&name);
+            if let Some((left_ms, _)) = self.former.remove(&name)
+                && !self.owners.contains(&name)
+            {
+                self.returning.insert(name.clone(), left_ms);
+            }
             self.idle.remove(&name);
             self.unanswering.remove(&name);
             self.stopped.remove(&name);
