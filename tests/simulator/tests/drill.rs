@@ -111,6 +111,8 @@ const RARE_SHAPED: &[u64] = &[
     7408411,   // Two clusters scrape one slot after a restart of all.
     7408913,   // A last owner stops for good just as it is asked for inputs.
     8202983,   // A last owner returns, and is paused before it has targets again.
+    8507882,   // Some time after a kill, all stop while a sum has no input.
+    8509980,   // The same, and its last input ends just before the stop.
 ];
 
 #[test]

@@ -271,7 +271,9 @@ impl Collector {
             if is_gone && !source.has_relative_ids || idle_ms > self.life_ms(source).max(ENDED_MS) {
                 (source.plan, source.slots) = Default::default();
             }
-            let is_awaited = (source.is_expected || source.is_opening()) && !is_over;
+            // Its next owner must learn that no sum of a dead node stands for it.
+            let is_unowned = self.needs.sum && source.dropped_ms.is_some() && !is_gone;
+            let is_awaited = (source.is_expected || source.is_opening() || is_unowned) && !is_over;
             source
                 .opening
                 .take_if(|(at_ms, _)| end_ms - *at_ms > OPENING_MS);

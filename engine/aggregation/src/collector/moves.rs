@@ -154,7 +154,7 @@ impl Collector {
                     baseline: Baseline::Under(settings),
                 },
                 None,
-            ) if self.needs.counters => {
+            ) if self.needs.counters || self.needs.sum => {
                 self.sources.add(Source {
                     interval_ms,
                     dropped_ms: Some(at_ms),
