@@ -98,6 +98,10 @@ impl Collector {
     /// Imports the parcel that answers `want`. If this node has forwarded a promise for the target,
     /// `passed_ms` says when.
     pub(crate) fn import_asked(&mut self, mut parcel: Parcel, want: Want, passed_ms: i64) {
+        if parcel.inputs.is_empty() && !want.is_promised() {
+            // That node has counted nothing, even if it has closed the interval of this scrape.
+            parcel.source.from_ms = parcel.source.from_ms.min(want.at_ms - 1);
+        }
         parcel
             .source
             .begin_by(want.at_ms, self.closed_ms, self.interval_ms);
