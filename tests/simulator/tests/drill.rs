@@ -113,6 +113,8 @@ const RARE_SHAPED: &[u64] = &[
     8202983,   // A last owner returns, and is paused before it has targets again.
     8507882,   // Some time after a kill, all stop while a sum has no input.
     8509980,   // The same, and its last input ends just before the stop.
+    8601568,   // A last owner without inputs has closed the interval in which it is asked.
+    8602947,   // A last owner returns, gets no targets, and leaves.
 ];
 
 #[test]

@@ -47,6 +47,9 @@ pub(super) struct Results {
     former: BTreeMap<String, (i64, bool)>,
     /// Those of them that are about to get targets again, each with the same time.
     returning: BTreeMap<String, i64>,
+    /// When those of them have announced a stop. All nodes hear that at once, so the markers that
+    /// they write for such a node get the same timestamp.
+    told_ms: BTreeMap<String, i64>,
     /// The nodes that are about to get targets, while no node has any.
     next_owners: BTreeSet<String>,
     /// When the previous run last saw other nodes with targets, until this one has seen any.
@@ -106,6 +109,8 @@ impl Results {
         if !self.owners.contains(node) && !self.former.contains_key(node) {
             self.stopped.insert(node.to_owned(), now_ms);
         }
+        self.told_ms.insert(node.to_owned(), now_ms);
+        (self.told_ms).retain(|name, _| self.former.contains_key(name));
     }
 
     fn has_to_poll(&self) -> bool {
@@ -319,7 +324,9 @@ impl Custody {
             let heard_ms = this.now.unix_ms - SILENT_MS;
             for (name, (left_ms, is_running)) in &mut this.results.former {
                 if std::mem::replace(is_running, runs(name)) && !*is_running {
-                    *left_ms = heard_ms.max(*left_ms);
+                    let told_ms = this.results.told_ms.remove(name);
+                    let last_ms = told_ms.filter(|at_ms| (at_ms - heard_ms).abs() < ASK_MS);
+                    *left_ms = last_ms.unwrap_or(heard_ms).max(*left_ms);
                 }
             }
             let silent = Vec::from_iter(this.results.idle.extract_if(.., |name, _| !runs(name)));
