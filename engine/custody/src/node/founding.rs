@@ -14,6 +14,7 @@ use crate::marks::time_of;
 use crate::protocol::LogId;
 use crate::receivers;
 use ringscrape_remote_write::internal::EVERY_TARGET;
+use std::collections::BTreeSet;
 
 /// A log keeps its first foundings and its latest, so many in all.
 const FOUNDINGS_MAX: usize = 8;
@@ -97,11 +98,14 @@ impl Custody {
     /// The last owners answer nothing while they flush their backlogs, but gossip still hears them.
     pub(super) fn wait_for_last_owners(&mut self, members: &[Member]) {
         let (first, until_ms) = (self.first_fences, self.now.monotonic_ms + START_MS);
-        for fence in self
-            .fences(&OWN)
-            .filter(|it| Some(it.id) == first && it.opened.is_none())
-        {
-            if (members.iter()).any(|it| it.is_running && it.name == fence.source.node) {
+        let running = members.iter().filter(|one| one.is_running);
+        let mut stopping = BTreeSet::from_iter(running.map(|one| one.name.as_str()));
+        // A node seems to run for a while after it has announced its end.
+        for (_, notice) in self.notices() {
+            stopping.remove(notice.node());
+        }
+        for fence in self.fences(&OWN).filter(|one| Some(one.id) == first) {
+            if fence.opened.is_none() && stopping.contains(fence.source.node.as_str()) {
                 let until_ms = until_ms.min(fence.answered_ms + SILENCE_MS_MAX);
                 fence.patient_until_ms = fence.patient_until_ms.max(until_ms);
             }

@@ -47,7 +47,7 @@ pub(super) struct Results {
     former: BTreeMap<String, (i64, bool)>,
     /// Those of them that are about to get targets again, each with the same time.
     returning: BTreeMap<String, i64>,
-    /// When those of them have announced a stop. All nodes hear that at once, so the markers that
+    /// When `former` nodes have announced a stop. All nodes hear that at once, so the markers that
     /// they write for such a node get the same timestamp.
     told_ms: BTreeMap<String, i64>,
     /// The nodes that are about to get targets, while no node has any.

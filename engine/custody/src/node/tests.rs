@@ -898,7 +898,11 @@ fn a_peer_can_show_that_only_one_tenant_fails() {
 
 #[test]
 fn a_first_owner_waits_for_a_last_one_that_is_slow_to_stop() {
-    for (members, seconds) in [(vec![], 15), (vec!["b"], 200)] {
+    for (members, has_told, seconds) in [
+        (vec![], false, 15),
+        (vec!["b"], true, 15),
+        (vec!["b"], false, 200),
+    ] {
         let mut cluster = Cluster::of(&["a"]);
         cluster.members = vec![vec!["b"]];
         cluster.with("a", |custody, now| {
@@ -908,6 +912,9 @@ fn a_first_owner_waits_for_a_last_one_that_is_slow_to_stop() {
         cluster.run(120);
         assert!(cluster.waits_for("a").contains(&"b".to_owned()));
         cluster.members = vec![members];
+        if has_told {
+            cluster.with("a", |it, _| it.hear(Notice::Stays { node: "b".into() }));
+        }
         cluster.run(seconds);
         assert!(!cluster.waits_for("a").contains(&"b".to_owned()));
     }
