@@ -160,6 +160,12 @@ impl Custody {
             }
             reply => {
                 if let Some((node, _)) = this.deaths_ms.remove_entry(&pair.source.node) {
+                    // It is not asked what lacks for a while, and may be declared dead again.
+                    let until_ms = this.now.monotonic_ms + PATIENCE_MS;
+                    let all = this.logs.values_mut().flat_map(|log| &mut log.fences);
+                    for fence in all.filter(|one| one.source.node == node && one.opened.is_none()) {
+                        fence.patient_until_ms = fence.patient_until_ms.max(until_ms);
+                    }
                     (this.unaware_ms).insert(node, this.now.monotonic_ms);
                 }
                 this.minority.unheard.remove(&pair.source.node);
