@@ -65,6 +65,11 @@ impl Group {
         self.totals.is_some()
     }
 
+    /// Whether a running total has only just had its first result.
+    pub(crate) fn has_new_total(&self) -> bool {
+        self.series.iter().any(|own| own.state == State::First)
+    }
+
     /// A group whose results of these kinds are all staleness markers. It lacks the buckets of
     /// `histogram_bucket`, which only the node that has counted them knows.
     pub(crate) fn ended(labels: Arc<[u8]>, rule: &AggregationRule, kinds: &[Kind]) -> Self {
@@ -83,12 +88,13 @@ impl Group {
     }
 
     /// Works out the results of these kinds. One without a value ends, as that of a recording rule
-    /// does. Returns whether a series has begun or ended.
+    /// does, unless the group `repeats_totals`. Returns whether a series has begun or ended.
     pub(crate) fn update(
         &mut self,
         rule: &AggregationRule,
         mut cell: Cell,
         kinds: &[Kind],
+        repeats_totals: bool,
     ) -> bool {
         self.series.retain(|series| series.state != State::Ended);
         let (before, is_active) = (self.series.len(), cell.inputs > 0 || cell.has_samples());
@@ -105,7 +111,8 @@ impl Group {
             series.histogram = None;
         }
         for (index, output) in (0..).zip(&rule.outputs) {
-            if is_active && is_due(output) {
+            let is_repeated = repeats_totals && Kind::of(*output) == Kind::Total;
+            if (is_active || is_repeated) && is_due(output) {
                 self.work_out(rule, (index, *output), &mut cell);
             }
         }

@@ -63,6 +63,10 @@ pub(crate) struct Stripe {
     /// The series that have not ended, and whether `output_relabel_configs` keep each.
     #[serde(skip)]
     layout: Option<(Arc<Layout>, Vec<bool>)>,
+    /// Whether the last results may come after another node's markers, and so be refused. A new
+    /// total is then sent once more, since its next increase needs a sample before it.
+    #[serde(skip)]
+    pub(crate) is_overtaken: bool,
 }
 
 impl Stripe {
@@ -88,14 +92,15 @@ impl Stripe {
         kinds: &[Kind],
         is_sent: bool,
     ) {
-        let mut has_changed = false;
+        let (mut has_changed, is_overtaken) = (false, take(&mut self.is_overtaken));
         self.groups.retain_mut(|group| {
             let cell = cells.remove(&group.labels);
             group.idle_ms = match cell {
                 Some(_) => 0,
                 None => group.idle_ms + rule.interval_ms,
             };
-            has_changed |= group.update(rule, cell.unwrap_or_default(), kinds);
+            let repeats_totals = is_overtaken && group.has_new_total();
+            has_changed |= group.update(rule, cell.unwrap_or_default(), kinds, repeats_totals);
             !group.series.is_empty() || (group.has_totals() && group.idle_ms <= IDLE_MS_MAX)
         });
         let mut new = Vec::from_iter(cells);
@@ -103,7 +108,7 @@ impl Stripe {
         new.sort_unstable_by(|a, b| a.0.cmp(&b.0));
         for (labels, cell) in new {
             let mut group = Group::new(labels);
-            if group.update(rule, cell, kinds) {
+            if group.update(rule, cell, kinds, false) {
                 has_changed = true;
                 self.groups.push(group);
             }

@@ -115,6 +115,7 @@ const RARE_SHAPED: &[u64] = &[
     8509980,   // The same, and its last input ends just before the stop.
     8601568,   // A last owner without inputs has closed the interval in which it is asked.
     8602947,   // A last owner returns, gets no targets, and leaves.
+    44707541,  // A node is killed just after a total's first result, and returns late.
 ];
 
 #[test]
@@ -182,6 +183,7 @@ const RARE_LONG: &[u64] = &[
     7001037, // A handover comes just too late, from a node that then copies slowly.
     7001587, // A node behind a partition has no request for one failing tenant.
     7002591, // A starved node learns of its death only after 35 s.
+    44706982, // A starved node is declared dead again before it is asked what lacks.
 ];
 
 #[test]
