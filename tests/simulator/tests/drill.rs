@@ -116,6 +116,7 @@ const RARE_SHAPED: &[u64] = &[
     8601568,   // A last owner without inputs has closed the interval in which it is asked.
     8602947,   // A last owner returns, gets no targets, and leaves.
     44707541,  // A node is killed just after a total's first result, and returns late.
+    44458240,  // A node closes an interval at its start, while a last owner runs without targets.
 ];
 
 #[test]

@@ -2,6 +2,7 @@
 //!
 //! Several nodes may end one series. They do so with the same timestamp, which receivers accept.
 
+use super::outlook::NOTICE_MS;
 use crate::cell::Kind;
 use crate::collector::Collector;
 use crate::plan::GroupKey;
@@ -70,6 +71,11 @@ impl Others {
 
     /// The markers that are due after an interval has closed.
     pub(super) fn take_due(&mut self, naming: &Naming, collector: &Collector) -> Vec<Scrape> {
+        // After a start, a running node counts as absent until it has been heard of.
+        let process = &collector.process;
+        if (0..NOTICE_MS).contains(&(process.now_ms - process.started_ms)) {
+            return Vec::new();
+        }
         self.take_until(collector.closed_ms(), naming, collector)
     }
 
