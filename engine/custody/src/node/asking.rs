@@ -164,6 +164,7 @@ impl Custody {
                     let until_ms = this.now.monotonic_ms + PATIENCE_MS;
                     let all = this.logs.values_mut().flat_map(|log| &mut log.fences);
                     for fence in all.filter(|one| one.source.node == node && one.opened.is_none()) {
+                        let until_ms = until_ms.min(fence.answered_ms + stalls::STALLED_MS_MAX);
                         fence.patient_until_ms = fence.patient_until_ms.max(until_ms);
                     }
                     (this.unaware_ms).insert(node, this.now.monotonic_ms);

@@ -10,7 +10,7 @@ use crate::protocol::{LogId, Mark, Progress, Question, split_lacking};
 use crate::receivers;
 use std::collections::{BTreeMap, BTreeSet};
 
-const STALLED_MS_MAX: u64 = 3_600_000;
+pub(super) const STALLED_MS_MAX: u64 = 3_600_000;
 /// How often the holder is asked for its progress.
 pub(super) const REVIEW_MS: u64 = 60_000;
 
