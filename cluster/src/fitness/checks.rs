@@ -294,6 +294,7 @@ impl<U> Checks<U> {
         now_ms: u64,
     ) {
         let mut is_urgent = !self.doubted.is_empty() && !asked.is_full;
+        self.findings.note_matches(own, peers);
         if asked.is_full {
             self.settle_doubts(own, peers);
             let known = Vec::from_iter(self.faults().cloned());

@@ -1,6 +1,7 @@
 //! Decides when a fault has lasted long enough to give up targets, and when to take them back.
 
 use super::judge::{Fault, Symptom};
+use super::report::Report;
 use std::collections::{BTreeMap, BTreeSet};
 
 /// The wait before taking targets back doubles each time that a fault returns, at most this many
@@ -21,6 +22,8 @@ pub(super) struct Findings {
     polls_ms: BTreeMap<u64, u64>,
     /// When the process first compared itself with its peers.
     first_ms: Option<u64>,
+    /// The jobs of which some peer has, at some time, found about as many targets.
+    matched: BTreeSet<u64>,
 }
 
 #[derive(Debug)]
@@ -59,6 +62,18 @@ impl Findings {
         self.polls_ms = polls_ms;
     }
 
+    /// Records for which jobs a peer with the same settings bears this node's discovery out.
+    pub(super) fn note_matches(&mut self, own: &Report, peers: &[Option<&Report>]) {
+        self.matched.retain(|id| own.jobs.contains_key(id));
+        for (id, job) in own.jobs.iter().filter(|(_, job)| job.has_answered) {
+            let theirs = peers.iter().flatten().filter_map(|peer| peer.jobs.get(id));
+            let mut known = theirs.filter(|one| one.hash == job.hash && one.has_answered);
+            if known.any(|one| one.discovered <= 2 * job.discovered) {
+                self.matched.insert(*id);
+            }
+        }
+    }
+
     /// Records the faults that a comparison with the peers has found. `now_ms` is monotonic.
     pub(super) fn observe(&mut self, faults: &BTreeSet<Fault>, now_ms: u64) {
         debug_assert!(self.open.values().all(|one| one.last_ms <= now_ms));
@@ -78,9 +93,12 @@ impl Findings {
                 _ => None,
             };
             // Discovery that has lacked most targets since the start is as good as silent. Without
-            // this, each restart would leave the node's share unscraped for the longer delay.
+            // this, each restart would leave the node's share unscraped for the longer delay. In a
+            // rollout of new settings, the first comparisons cannot show it yet.
             let like = match fault {
-                Fault::Discovery(id, Symptom::Shrunk) if finding.first_ms == first_ms => {
+                Fault::Discovery(id, Symptom::Shrunk)
+                    if finding.first_ms == first_ms || !self.matched.contains(id) =>
+                {
                     &Fault::Discovery(*id, Symptom::Silent)
                 }
                 _ => fault,
@@ -121,6 +139,7 @@ impl Findings {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::fitness::JobReport;
 
     /// The seconds at which the node gives up its targets or takes them back.
     fn switches(seconds: u64, is_sick: impl Fn(u64, bool) -> bool) -> Vec<u64> {
@@ -156,8 +175,20 @@ mod tests {
 
     #[test]
     fn discovery_that_is_empty_from_the_start_is_not_waited_for() {
-        for (from, expected) in [(0, 4), (1, 36)] {
+        let empty = |hash| {
+            let job = JobReport {
+                hash,
+                has_answered: true,
+                ..JobReport::default()
+            };
+            Report {
+                jobs: [(7, job)].into(),
+                ..Report::default()
+            }
+        };
+        for (from, peer_settings, expected) in [(0, 1, 4), (1, 1, 36), (20, 2, 24)] {
             let mut findings = Findings::default();
+            findings.note_matches(&empty(1), &[Some(&empty(peer_settings))]);
             let is_confirmed = |second: &u64| {
                 let fault = (*second >= from).then_some(Fault::Discovery(7, Symptom::Shrunk));
                 findings.observe(&BTreeSet::from_iter(fault), second * 1_000);
