@@ -12,6 +12,7 @@ const RARE: &[u64] = &[
     11000657,  // A node leaves with the last scrapes of targets that it has not found.
     11000715,  // A new node is the first owner after all have stopped in an outage.
     12000890,  // A node resumes just as its peers take over, and both count missed slots.
+    44457673,  // The same, and the peer hands the targets back.
     12001298,  // A target is removed while its node is paused.
     12001423,  // New labels hold for a moment, in which their owner has found nothing.
     20002099,  // A node is removed while all are stopped with their backlogs.
@@ -32,6 +33,7 @@ const RARE_SHAPED: &[u64] = &[
     1894,      // The same after a restart of all nodes.
     645,       // All nodes are killed, and one never returns.
     1846,      // All stop, and one never returns.
+    44457566,  // The first node with new labels finds no targets.
     4176,      // All stop, and one cannot save its checkpoint.
     771,       // A node that joins ends the results of a paused one.
     1033,      // The markers for a dead node wait in several tenants.

@@ -13,6 +13,7 @@ mod asking;
 mod closing;
 mod departure;
 mod founding;
+mod gap;
 mod handing;
 mod leaving;
 mod minority;
@@ -124,6 +125,7 @@ pub struct Custody {
     /// The rest of the probation for the `kept` targets, if other targets have moved during it.
     probation_of_kept: Option<unannounced::Probation>,
     kept: BTreeSet<u64>,
+    gap: gap::Gap,
     /// When this run has last become a first owner, as the id of a fence.
     first_fences: Option<u64>,
     /// When this run began, if the previous one ended in an outage.
@@ -188,6 +190,7 @@ impl Custody {
             probation: None,
             probation_of_kept: None,
             kept: BTreeSet::new(),
+            gap: gap::Gap::default(),
             first_fences: None,
             troubled_ms: was_in_outage.then_some(now.unix_ms),
             logs: BTreeMap::new(),

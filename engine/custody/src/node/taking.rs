@@ -51,6 +51,7 @@ impl Custody {
         let (view, mut tickets) = (timeline.view_at(i64::MAX), Vec::from_iter(saved));
         match arrival.passage {
             Passage::Direct => {
+                self.gap.note_handover(&keys(&batch.scrapes));
                 self.forward_passing(&batch, jobs, timeline);
                 self.redirect(&mut batch, jobs, view);
                 let ticket = self.ticket();

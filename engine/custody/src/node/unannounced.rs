@@ -19,7 +19,7 @@ use std::sync::Arc;
 /// A holder that answers, and takes longer than this to send its samples, has a backlog.
 const USUAL_WAIT_MS: u64 = 1_500;
 /// How long the news of a node's return may take to spread.
-const PROBATION_MS: u64 = 1_500;
+pub(super) const PROBATION_MS: u64 = 1_500;
 /// How long a starved node may take to learn that its targets have moved.
 const STARVED_MS: u64 = 5_000;
 

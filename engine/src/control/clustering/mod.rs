@@ -415,8 +415,11 @@ impl Clustering {
     pub(super) fn note_progress(&mut self, jobs: &Jobs) {
         let is_ready = !matches!(self.readiness(), Readiness::Starting);
         if let Some(from_ms) = self.runs.with(|run, _| run.set_ready(is_ready)) {
-            self.slots_missed_by_restart += jobs.slots_between(from_ms, clock::now_ms());
+            let slots = jobs.slots_between(from_ms, clock::now_ms());
+            (self.serving.custodian).with(|custody, now| custody.note_gap(slots, now));
         }
+        let missed = (self.serving.custodian).with(|custody, now| custody.take_gap(now));
+        self.slots_missed_by_restart += missed.values().sum::<u64>();
     }
 
     /// Sends this node's desired state to the gossip thread, if it has changed.

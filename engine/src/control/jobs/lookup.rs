@@ -16,6 +16,7 @@ use ringscrape_model::labels::Labels;
 use ringscrape_runtime::clock;
 use ringscrape_target::{CompactTarget, TargetGroup, TargetList};
 use ringscrape_wal::definition::Route;
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 /// What discovery has found for a clustered job.
@@ -243,15 +244,16 @@ impl Jobs {
     }
 
     /// The number of scrapes that were due for this node's targets from `from_ms` until before
-    /// `to_ms`.
-    pub(in crate::control) fn slots_between(&self, from_ms: i64, to_ms: i64) -> u64 {
+    /// `to_ms`, by key.
+    pub(in crate::control) fn slots_between(&self, from_ms: i64, to_ms: i64) -> BTreeMap<u64, u64> {
         let assigned = self.jobs.iter().flat_map(|job| job.sent.iter());
         // No scrape was due here for a target that has yet to move to this node.
-        let slots = assigned
-            .filter(|one| one.from_ms <= to_ms)
-            .map(|one| one.target.slots());
-        let counts = slots.map(|slots| slots.number_at(to_ms) - slots.number_at(from_ms));
-        counts.sum::<i64>().max(0).unsigned_abs()
+        let counts = assigned.filter(|one| one.from_ms <= to_ms).map(|one| {
+            let slots = one.target.slots();
+            let count = slots.number_at(to_ms) - slots.number_at(from_ms);
+            (one.target.key.0, count.max(0).unsigned_abs())
+        });
+        counts.collect()
     }
 
     /// The discovered targets of each job, whoever scrapes them.

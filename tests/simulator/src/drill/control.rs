@@ -196,13 +196,18 @@ impl Drill {
     /// Counts the slots that a node has missed between a crash and its return.
     fn count_gap(&mut self, id: NodeId) {
         let (now_ms, node) = (self.now_ms, &mut self.nodes[id]);
-        let Some(from_ms) = node.run.set_ready(node.is_ready(now_ms)) else {
-            return;
-        };
-        let assigned = node.jobs.iter().flat_map(|job| job.sent.values());
-        for (target, _) in assigned.filter(|(_, own)| own.from_ms <= now_ms) {
-            let slots = target.slots();
-            (self.books).count_missed(target, slots.number_at(now_ms) - slots.number_at(from_ms));
+        if let Some(from_ms) = node.run.set_ready(node.is_ready(now_ms)) {
+            let assigned = node.jobs.iter().flat_map(|job| job.sent.values());
+            let begun = assigned.filter(|(_, own)| own.from_ms <= now_ms);
+            node.resumed = begun.map(|(target, _)| (target.key, *target)).collect();
+            let counts = node.resumed.iter().map(|(key, target)| {
+                let count = target.slots().number_at(now_ms) - target.slots().number_at(from_ms);
+                (*key, count.max(0).unsigned_abs())
+            });
+            node.custody.note_gap(counts.collect(), now(now_ms));
+        }
+        for (key, count) in node.custody.take_gap(now(now_ms)) {
+            self.books.count_missed(&node.resumed[&key], count as i64);
         }
     }
 }

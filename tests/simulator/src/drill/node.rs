@@ -113,6 +113,8 @@ pub(super) struct Node {
 
     pub(super) checks: Checks<Update>,
     pub(super) round: Option<Round>,
+    /// The targets that it has kept over its crash, by key.
+    pub(super) resumed: BTreeMap<u64, Target>,
     /// The health counters of the last check.
     pub(super) condition: Report,
 }
@@ -173,6 +175,7 @@ impl Node {
             not_adopted: Vec::new(),
             checks: Checks::new(false, now(now_ms).monotonic_ms),
             round: None,
+            resumed: BTreeMap::new(),
             condition: Report::default(),
         }
     }
