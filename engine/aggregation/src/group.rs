@@ -38,6 +38,10 @@ struct Totals {
     floats: Vec<(u8, f64)>,
     histograms: Vec<(u8, Option<Histogram>)>,
     buckets: BTreeMap<u16, u64>,
+    /// The former values of those that have risen in the last interval, after a time without
+    /// results.
+    #[serde(skip)]
+    resumed: Vec<Series>,
 }
 
 /// One group of the whole process.
@@ -65,9 +69,12 @@ impl Group {
         self.totals.is_some()
     }
 
-    /// Whether a running total has only just had its first result.
-    pub(crate) fn has_new_total(&self) -> bool {
-        self.series.iter().any(|own| own.state == State::First)
+    /// See `Totals::resumed`.
+    pub(crate) fn resumed(&self) -> &[Series] {
+        match &self.totals {
+            Some(totals) if !self.series.is_empty() => &totals.resumed,
+            _ => &[],
+        }
     }
 
     /// A group whose results of these kinds are all staleness markers. It lacks the buckets of
@@ -88,15 +95,17 @@ impl Group {
     }
 
     /// Works out the results of these kinds. One without a value ends, as that of a recording rule
-    /// does, unless the group `repeats_totals`. Returns whether a series has begun or ended.
+    /// does. Returns whether a series has begun or ended.
     pub(crate) fn update(
         &mut self,
         rule: &AggregationRule,
         mut cell: Cell,
         kinds: &[Kind],
-        repeats_totals: bool,
     ) -> bool {
         self.series.retain(|series| series.state != State::Ended);
+        if let Some(totals) = &mut self.totals {
+            totals.resumed = Vec::new();
+        }
         let (before, is_active) = (self.series.len(), cell.inputs > 0 || cell.has_samples());
         let is_due = |output: &Output| kinds.contains(&Kind::of(*output));
         for series in &mut self.series {
@@ -111,8 +120,7 @@ impl Group {
             series.histogram = None;
         }
         for (index, output) in (0..).zip(&rule.outputs) {
-            let is_repeated = repeats_totals && Kind::of(*output) == Kind::Total;
-            if (is_active || is_repeated) && is_due(output) {
+            if is_active && is_due(output) {
                 self.work_out(rule, (index, *output), &mut cell);
             }
         }
@@ -180,23 +188,48 @@ impl Group {
     }
 
     fn add_to_total(&mut self, index: u8, increase: f64, histogram: Option<Histogram>) {
+        let is_silent = self.find((index, 0)).is_err();
         let totals = self.totals.get_or_insert_default();
         if histogram.is_some() || totals.histograms.iter().any(|(own, _)| *own == index) {
             let total = entry(&mut totals.histograms, index);
             let was_zero = total.as_ref().is_none_or(|total| total.count == 0.0);
+            let former = total.as_ref().filter(|_| is_silent && !was_zero).cloned();
             // With other custom buckets, the total starts again.
             if let Some(more) = histogram.filter(|more| !more.clone().add_to(total)) {
                 *total = Some(more);
             }
             if let Some(total) = total.clone() {
+                if let Some(former) = former.filter(|former| former.count != total.count) {
+                    self.resume((index, 0), former.count, Some(former));
+                }
                 self.set_histogram((index, 0), total, was_zero);
             }
             return;
         }
         let total = entry(&mut totals.floats, index);
-        let (was_zero, value) = (*total == 0.0, *total + increase);
+        let (former, value) = (*total, *total + increase);
         *total = if value.abs() < TOTAL_MAX { value } else { 0.0 };
-        self.set((index, 0), value, was_zero);
+        self.set_total((index, 0), former, value);
+    }
+
+    fn set_total(&mut self, slot: (u8, u16), former: f64, value: f64) {
+        if former != 0.0 && former != value && self.find(slot).is_err() {
+            self.resume(slot, former, None);
+        }
+        self.set(slot, value, former == 0.0);
+    }
+
+    fn resume(&mut self, slot: (u8, u16), value: f64, histogram: Option<Histogram>) {
+        self.totals.get_or_insert_default().resumed.push(Series {
+            slot,
+            state: State::Sample,
+            value,
+            histogram: histogram.map(Box::new),
+        });
+    }
+
+    fn find(&self, slot: (u8, u16)) -> Result<usize, usize> {
+        self.series.binary_search_by_key(&slot, |own| own.slot)
     }
 
     fn add_to_buckets(&mut self, index: u8, cell: &mut Cell) {
@@ -206,8 +239,8 @@ impl Group {
             *buckets.entry(*bucket).or_default() += count;
         }
         for (bucket, count) in &buckets {
-            let was_zero = more.get(bucket) == Some(count);
-            self.set((index, *bucket), *count as f64, was_zero);
+            let former = count - more.get(bucket).unwrap_or(&0);
+            self.set_total((index, *bucket), former as f64, *count as f64);
         }
         self.totals.get_or_insert_default().buckets = buckets;
     }
@@ -219,7 +252,7 @@ impl Group {
 
     /// `was_zero` says that the value is a running total, which was 0 before this interval.
     fn set(&mut self, slot: (u8, u16), value: f64, was_zero: bool) -> &mut Series {
-        let found = self.series.binary_search_by_key(&slot, |own| own.slot);
+        let found = self.find(slot);
         let series = Series {
             slot,
             state: match found.is_err() && was_zero && value != 0.0 {

@@ -63,10 +63,6 @@ pub(crate) struct Stripe {
     /// The series that have not ended, and whether `output_relabel_configs` keep each.
     #[serde(skip)]
     layout: Option<(Arc<Layout>, Vec<bool>)>,
-    /// Whether the last results may come after another node's markers, and so be refused. A new
-    /// total is then sent once more, since its next increase needs a sample before it.
-    #[serde(skip)]
-    pub(crate) is_overtaken: bool,
 }
 
 impl Stripe {
@@ -92,15 +88,14 @@ impl Stripe {
         kinds: &[Kind],
         is_sent: bool,
     ) {
-        let (mut has_changed, is_overtaken) = (false, take(&mut self.is_overtaken));
+        let mut has_changed = false;
         self.groups.retain_mut(|group| {
             let cell = cells.remove(&group.labels);
             group.idle_ms = match cell {
                 Some(_) => 0,
                 None => group.idle_ms + rule.interval_ms,
             };
-            let repeats_totals = is_overtaken && group.has_new_total();
-            has_changed |= group.update(rule, cell.unwrap_or_default(), kinds, repeats_totals);
+            has_changed |= group.update(rule, cell.unwrap_or_default(), kinds);
             !group.series.is_empty() || (group.has_totals() && group.idle_ms <= IDLE_MS_MAX)
         });
         let mut new = Vec::from_iter(cells);
@@ -108,7 +103,7 @@ impl Stripe {
         new.sort_unstable_by(|a, b| a.0.cmp(&b.0));
         for (labels, cell) in new {
             let mut group = Group::new(labels);
-            if group.update(rule, cell, kinds, false) {
+            if group.update(rule, cell, kinds) {
                 has_changed = true;
                 self.groups.push(group);
             }
@@ -129,7 +124,15 @@ impl Stripe {
         all.filter(move |(_, series)| wanted(series.state))
     }
 
-    /// The records of the last update: zeros at `start_ms`, results and markers at `at_ms`.
+    /// The former values of the totals that go on after a pause. While a group is on other nodes,
+    /// this node's last sample leaves the range of a query, which would then miss an increase.
+    fn resumed(&self, naming: &Naming) -> impl Iterator<Item = (&Group, &Series)> {
+        let groups = naming.node.iter().flat_map(|_| &self.groups);
+        groups.flat_map(|group| group.resumed().iter().map(move |series| (group, series)))
+    }
+
+    /// The records of the last update: the values from which totals start at `start_ms`, results
+    /// and markers at `at_ms`.
     pub(crate) fn records(
         &mut self,
         naming: &Naming,
@@ -149,15 +152,20 @@ impl Stripe {
             sides: None,
         };
         let mut records = Vec::new();
-        let firsts = || self.series(|state| state == State::First);
+        let firsts = || (self.series(|state| state == State::First)).chain(self.resumed(naming));
         let (runs, kept) = name(naming, firsts());
         if !runs.is_empty() && start_ms < at_ms {
-            let mut zeros = record(start_ms, Layout::new(runs));
+            let mut starts = record(start_ms, Layout::new(runs));
             for ((_, series), _) in firsts().zip(kept).filter(|(_, is_kept)| *is_kept) {
-                let empty = series.histogram.as_deref().map(Histogram::emptied);
-                push(&mut zeros, 0.0, empty.as_ref());
+                let histogram = series.histogram.as_deref();
+                match series.state {
+                    State::First => {
+                        push(&mut starts, 0.0, histogram.map(Histogram::emptied).as_ref())
+                    }
+                    _ => push(&mut starts, series.value, histogram),
+                }
             }
-            records.push(zeros);
+            records.push(starts);
         }
         let is_open: fn(State) -> bool = |state| state != State::Ended;
         // A reload may have changed the protocol.

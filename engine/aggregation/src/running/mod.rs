@@ -460,9 +460,6 @@ impl Running {
                 .filter(|(_, at_ms)| *at_ms == own.timestamp_ms);
             !at_its_time.any(|(it, _)| it.key == own.target.key && it.labels == own.target.labels)
         });
-        if self.collector.process.takeovers.is_some() && !records.is_empty() {
-            (self.results.stripes.values_mut()).for_each(|own| own.is_overtaken = true);
-        }
         records
     }
 

@@ -24,6 +24,19 @@ fn a_counter_goes_on_after_a_failed_scrape_a_gap_and_a_change_of_its_block() {
 }
 
 #[test]
+fn in_a_cluster_a_total_that_goes_on_after_a_pause_repeats_its_last_value_first() {
+    let mut process = Process::new(TOTAL, 1, Some("a"));
+    process.scrape(1, 5, &[("x", 100.0)]);
+    process.scrape(1, 15, &[("x", 101.0)]);
+    process.scrape(1, 25, &[]);
+    process.run_until(200);
+    process.scrape(1, 205, &[("x", 103.0)]);
+    process.scrape(1, 215, &[("x", 104.0)]);
+    process.run_until(220);
+    assert_eq!(process.series(""), "10:0 20:1 30:end 200.001:1 210:3 220:4");
+}
+
+#[test]
 fn first_values_count_except_after_a_start_or_settings_that_rename_series() {
     let mut process = Process::new(TOTAL, 1, None);
     process.scrape(1, 5, &[("x", 1000.0)]);
