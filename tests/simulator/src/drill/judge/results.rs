@@ -118,8 +118,13 @@ impl Drill {
             if *bits == STALE_NAN_BITS && node.is_empty() && self.has_come_back(labels, *at_ms) {
                 continue;
             }
-            // The 0 before a total's first result is written with that.
-            let ahead_ms = if *bits == 0 { longest_ms } else { 0 };
+            // The value from which a total starts or goes on is written with its next result.
+            let is_repeat = !node.is_empty() && at_ms % SECOND == 1 && *bits != STALE_NAN_BITS;
+            let ahead_ms = if *bits == 0 || is_repeat {
+                longest_ms
+            } else {
+                0
+            };
             let limit = excuse(&windows, None, (at_ms + ahead_ms, longest_ms + ahead_ms));
             let is_overtaken = node.is_empty() && self.is_unknown_to_founder(0, *at_ms);
             let limit = limit.or(is_overtaken.then_some(Limit::Overtaken));
