@@ -86,6 +86,14 @@ impl ProtocolNegotiation {
         self.choice == Choice::Doubted
     }
 
+    /// Notes that the receiver has taken a question in `form`. If that is not 2.0, a refusal of
+    /// 2.0 may still be about the protocol, and must not cost samples.
+    pub(super) fn note_question_taken(&mut self, form: Form) {
+        if self.choice == Choice::Preferred && form.message != self.preferred.message {
+            self.choice = Choice::Doubted;
+        }
+    }
+
     /// The form of new batches.
     pub(super) fn form(&self) -> Form {
         match self.choice {

@@ -106,6 +106,7 @@ impl Sender {
             (Message::V2, 500) => {
                 batch.attempt == 0 && (!negotiation.has_worked() || negotiation.is_doubted())
             }
+            (Message::V2, _) => action == Action::Refused && negotiation.is_doubted(),
             _ => false,
         };
         // An ordinary outage is a reason only to try what Prometheus would send.

@@ -87,6 +87,10 @@ impl Sender {
         let may_be_chance = matches!(result.status(), Some(500..))
             && result.status() != failure.status()
             && result.retry_after_ms().is_none();
+        if !had_failed && self.has_taken_canary(result) {
+            let form = self.flow.window.get(sequence).form;
+            self.negotiation.note_question_taken(form);
+        }
         let batch = self.flow.window.get_mut(sequence);
         let repeats = std::mem::take(&mut batch.repeats);
         match question {

@@ -63,7 +63,10 @@ impl Sender {
             at: self.ids.count(),
         };
         let has_empty_passed = payload.history.is_followed_by(batch.taken);
-        let has_canary_passed = has_empty_passed && flow.evidence.is_canary_latest();
+        // A canary can settle nothing about a sample that has yet to be refused alone.
+        let is_first_alone = payload.series == 1 && !payload.history.is_refused_alone();
+        let has_canary_passed =
+            has_empty_passed && flow.evidence.is_canary_latest() && !is_first_alone;
         let verdict = (flow.evidence).judge(&refused, &mut payload.history, now.monotonic_ms);
         let is_stuck =
             payload.series == 1 || flow.evidence.refusals_in_a_row() >= REFUSALS_IN_A_ROW_MAX;

@@ -247,6 +247,7 @@ fn rare_receivers_make_it_no_worse_either() {
         (5_004_766, "a rate limit answers 413"),
         (5_009_696, "a short outage answers 413"),
         (9_000_127, "batches in zstd are left after the fallback"),
+        (83_118_842, "a canary passes in 1.0, and 2.0 is gone"),
     ] {
         assert_eq!(compare(World::new(seed)), Ok(()), "{what}");
     }

@@ -162,6 +162,7 @@ fn rare_refusals_hold_up_only_their_own_samples() {
         (41_100_630, "a scrape fills just over half a request"),
         (41_101_043, "2.0 stops working while all is too old"),
         (41_101_061, "a quarter of each scrape is read again"),
+        (83_118_388, "only a larger request came before the canary"),
         (211_075_430, "2.0 is tried again, and is ignored with 204"),
     ] {
         let mut world = World::new(seed);
