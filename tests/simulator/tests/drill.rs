@@ -13,6 +13,7 @@ const RARE: &[u64] = &[
     11000715,  // A new node is the first owner after all have stopped in an outage.
     12000890,  // A node resumes just as its peers take over, and both count missed slots.
     44457673,  // The same, and the peer hands the targets back.
+    83117840,  // A disk with staleness markers is thrown away while all peers are stopping.
     12001298,  // A target is removed while its node is paused.
     12001423,  // New labels hold for a moment, in which their owner has found nothing.
     20002099,  // A node is removed while all are stopped with their backlogs.

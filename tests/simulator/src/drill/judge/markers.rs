@@ -1,6 +1,7 @@
 //! Checks that each series that ended has a staleness marker, and that no other has one.
 
 use super::{DRAIN_MS, Rule, Watch};
+use crate::drill::books::{End, Record};
 use crate::drill::limits::Limit;
 use crate::drill::plan::{KILLS, SILENCES};
 use crate::drill::receiver::{SeriesId, Store, Stored};
@@ -113,6 +114,10 @@ impl Drill {
         let mut between = later
             .clone()
             .take_while(|(_, it)| it.timestamp_ms <= times[1] + self.world.interval_ms);
+        let is_discarded = |it: &Record| it.markers != 0 && it.end == Some(End::NotAdopted);
+        if between.clone().any(|(_, it)| is_discarded(it)) {
+            return watch.add(Rule::NoMarker, (instance, times[1]), Some(Limit::NoAdopter));
+        }
         if between.any(|(id, it)| it.markers != 0 && self.is_counted_as_lost(store, (id, it))) {
             return;
         }
