@@ -249,6 +249,11 @@ impl Custody {
         }
     }
 
+    /// Records that the previous run has crashed, which a new or a full disk does not show.
+    pub(super) fn note_own_crash(&mut self) {
+        self.results.takeovers.has_crashed = true;
+    }
+
     /// The other nodes whose results may be left without markers if all stop now, each with the
     /// time until which it has had targets.
     pub fn with_results(&self, now: Now) -> BTreeMap<String, i64> {

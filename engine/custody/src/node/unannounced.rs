@@ -108,6 +108,7 @@ impl Custody {
     /// over at this very moment, so its samples wait until they have heard of it.
     pub fn resumed(&mut self, now: Now) {
         self.now = now;
+        self.note_own_crash();
         let fence = number_of(id_at(now.unix_ms), self.number());
         let (targets, from) = (self.by_shard(&[EVERY_TARGET]), None);
         let hold = ShardQuestion::Hold {
