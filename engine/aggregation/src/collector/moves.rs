@@ -188,6 +188,11 @@ impl Collector {
             (Note::Dropped, Some(source)) if source.is_expected => {
                 source.left_ms.get_or_insert(at_ms);
             }
+            // A target that has come without inputs has no last scrape to go by.
+            (Note::Unowned { interval_ms, .. }, Some(source)) if source.last_ms == 0 => {
+                source.interval_ms = *interval_ms;
+                source.dropped_ms.get_or_insert(at_ms);
+            }
             (Note::Dropped | Note::Unowned { .. }, Some(source)) => {
                 // A node that was paused learns late that it has lost the target.
                 let dropped_ms = at_ms.min(source.last_ms + source.interval_ms);
