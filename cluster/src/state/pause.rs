@@ -5,11 +5,17 @@
 use super::{Event, State};
 use crate::now::Now;
 
+/// How long the peers get to act on this node's entry, before their answers count.
+const SPREAD_MS: u64 = 200;
+
 /// Whether this node is waiting for an answer after a pause.
 #[derive(Debug, Default)]
 pub(super) struct Pause {
     /// When this node noticed that it had been paused; monotonic. `None` once it scrapes again.
     woke_ms: Option<u64>,
+    /// Whether the peers may lack this node's entry. One that learns from it that the silent node
+    /// has had targets declares it dead only then, which its first answer does not show.
+    needs_second_answer: bool,
 }
 
 impl Pause {
@@ -49,7 +55,16 @@ impl State {
         } else if self.is_member_scraping(now) || self.is_member_scraping(paused) {
             self.events.push(Event::StoodStill { late_ms });
             self.pause.woke_ms = Some(now.monotonic_ms);
+            self.pause.needs_second_answer = !self.is_entry_confirmed();
         }
+    }
+
+    /// Whether any peer is known to have this node's present entry.
+    fn is_entry_confirmed(&self) -> bool {
+        self.table.member(&self.own.name).is_some_and(|own| {
+            let mut peers = self.peers.iter();
+            peers.any(|(_, peer)| peer.has_seen((own.incarnation, own.version)))
+        })
     }
 
     /// Whether this node was paused, and scrapes nothing until a peer has answered.
@@ -59,7 +74,12 @@ impl State {
 
     /// Called when a peer has answered. Resumes scraping if this node was waiting after a pause.
     pub(super) fn wake(&mut self, round_trip_ms: u64, now: Now) {
-        if self.pause.is_ended_by_answer(round_trip_ms, now) {
+        if !self.pause.is_ended_by_answer(round_trip_ms, now) {
+            return;
+        }
+        if std::mem::take(&mut self.pause.needs_second_answer) {
+            self.pause.woke_ms = Some(now.monotonic_ms + SPREAD_MS);
+        } else {
             self.resume();
         }
     }

@@ -38,6 +38,7 @@ const RARE_SHAPED: &[u64] = &[
     500949,    // A total goes on after its earlier results were lost with their adopter's disk.
     20302127,  // A node resumes after a crash of which its disk has no trace.
     8321917,   // All stop after a target has moved whose scrapes had failed.
+    8322164,   // A node is paused before its peers know that its join is agreed.
     4176,      // All stop, and one cannot save its checkpoint.
     771,       // A node that joins ends the results of a paused one.
     1033,      // The markers for a dead node wait in several tenants.
