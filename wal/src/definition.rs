@@ -163,6 +163,20 @@ impl Route {
     #[doc(hidden)]
     pub const NOTES: &str = "(aggregation)";
 
+    /// The entry of a record that was pushed, and so has any part of its target's series.
+    #[doc(hidden)]
+    pub const PUSHED: &str = "\0pushed";
+    /// The entry of a pushed record that an earlier run may have logged too.
+    #[doc(hidden)]
+    pub const MAY_REPEAT: &str = "\0may repeat";
+
+    /// Whether it has this entry.
+    #[doc(hidden)]
+    #[inline]
+    pub fn has(&self, entry: &str) -> bool {
+        self.endpoints.iter().any(|own| **own == *entry)
+    }
+
     pub(crate) fn is_of_notes(&self) -> bool {
         matches!(&*self.endpoints, [only] if **only == *Self::NOTES)
     }

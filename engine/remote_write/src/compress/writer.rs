@@ -11,7 +11,7 @@ use super::sink::Sink;
 use crate::encode::merged::{Merged, encode_merged};
 use crate::encode::{Counts, Encoder, Options, TargetLabels, clip};
 use bytes::Bytes;
-use ringscrape_wal::definition::Block;
+use ringscrape_wal::definition::{Block, Route};
 use ringscrape_wal::scrape::Scrape;
 use std::borrow::Cow;
 use std::hash::{Hash, Hasher};
@@ -23,6 +23,8 @@ use std::sync::Arc;
 const COMMON_ONE_IN: usize = 5;
 /// Fewer series are not recorded. They gain too much by copying from the rest of the body.
 const RECORDED_SERIES_MIN: usize = 128;
+/// The same for pushed series, which a sender divides among its queues.
+const RECORDED_PUSHED_MIN: usize = 48;
 /// A recording ends before a block that may take it beyond this many series. When one of its series
 /// changes, all are searched again.
 const RECORDED_SERIES_SOFT: usize = 1_800;
@@ -223,15 +225,20 @@ impl<S: Sink> Writer<S> {
     ) -> Vec<Section<'a>> {
         let common = series_in(parts.iter().filter(|part| part.is_common));
         let uses_dictionary = COMMON_ONE_IN * common >= series_in(parts.iter());
+        // Pushes end anywhere among a target's series, so only whole blocks come again.
+        let is_pushed = encoder.scrape.route.has(Route::PUSHED);
         let may_record = |part: &Part<'_>| {
-            !(uses_dictionary && part.is_common) && encoder.has_only_floats(part.positions.clone())
+            let is_cut = is_pushed && part.entries() != (0..part.block.labels.count());
+            !(is_cut || uses_dictionary && part.is_common)
+                && encoder.has_only_floats(part.positions.clone())
         };
         let mut sections = Vec::with_capacity(parts.len());
         while !parts.is_empty() {
-            let (count, series) = recordable(parts, may_record);
+            let (count, series) =
+                recordable(if is_pushed { &parts[..1] } else { parts }, may_record);
             let own;
             (own, parts) = parts.split_at(count.max(1));
-            if series >= RECORDED_SERIES_MIN {
+            if series >= RECORDED_SERIES_MIN || is_pushed && series >= RECORDED_PUSHED_MIN {
                 sections.push(Section::Recorded(own));
                 continue;
             }

@@ -30,7 +30,7 @@ use histograms::{has_custom_buckets, put_histogram};
 use labels::SeriesLabels;
 pub use labels::TargetLabels;
 use ringscrape_wal::definition::{Block, Run};
-use ringscrape_wal::scrape::{Exemplar, OptionalColumns, STALE_NAN_BITS, Scrape};
+use ringscrape_wal::scrape::{Exemplar, OptionalColumns, STALE_NAN_BITS, Scrape, SideTimestamp};
 use stamp::Stamp;
 use std::ops::Range;
 use std::sync::Arc;
@@ -267,9 +267,12 @@ impl<'a> Encoder<'a> {
             ),
         };
         timestamps_ms.clear();
-        let len = if stamped.is_empty() { 1 } else { values.len() };
+        let is_alike = |side: &SideTimestamp| side.timestamp_ms == stamped[0].timestamp_ms;
+        let has_one =
+            stamped.is_empty() || stamped.len() == values.len() && stamped.iter().all(is_alike);
+        let len = if has_one { 1 } else { values.len() };
         timestamps_ms.resize(len, scrape.timestamp_ms);
-        for side in stamped {
+        for side in &stamped[..len.min(stamped.len())] {
             *timestamps_ms.get_mut(side.index.checked_sub(start)? as usize)? = side.timestamp_ms;
         }
         let min_ms = (self.options.timestamp_ms_min)

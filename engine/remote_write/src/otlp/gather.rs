@@ -15,7 +15,7 @@ use ahash::{AHashMap, AHashSet};
 use resources::{Info, Resource};
 use ringscrape_base::series::AUTOMATIC_NAMES;
 use ringscrape_model::otlp::Conversion;
-use ringscrape_wal::definition::{Block, FamilyKind};
+use ringscrape_wal::definition::{Block, FamilyKind, Route};
 use ringscrape_wal::scrape::{OptionalColumns, STALE_NAN_BITS, Scrape};
 use std::sync::Arc;
 use xxhash_rust::xxh3::xxh3_64_with_seed;
@@ -84,7 +84,7 @@ pub(crate) fn gather(
         sides: scrape.sides.as_deref().unwrap_or(&no_sides),
         target: &target,
         catalogs: &catalogs,
-        names: Names::new(&blocks, &catalogs),
+        names: Names::new(&blocks, &catalogs, scrape.route.has(Route::PUSHED)),
         groups: Groups::default(),
         known: Known::default(),
         infos: Vec::new(),
@@ -154,7 +154,9 @@ struct Names<'a> {
 }
 
 impl<'a> Names<'a> {
-    fn new(blocks: &[(&'a Block, bool)], catalogs: &'a [Arc<Catalog>]) -> Self {
+    /// A pushed record may lack a part of a histogram, or its `target_info`. So each of its series
+    /// stands alone.
+    fn new(blocks: &[(&'a Block, bool)], catalogs: &'a [Arc<Catalog>], is_pushed: bool) -> Self {
         let [live, stale] = [false, true].map(|is_stale| {
             let own = blocks
                 .iter()
@@ -166,7 +168,7 @@ impl<'a> Names<'a> {
         });
         let mut all = Vec::with_capacity(catalogs.iter().map(|own| own.names().len()).sum());
         let (mut starts, mut may_end_info) = (Vec::with_capacity(catalogs.len()), false);
-        let mut has_page = false;
+        let mut has_page = is_pushed;
         let (mut bare, mut with_total) = (Vec::new(), AHashSet::new());
         for (catalog, &(_, is_stale)) in catalogs.iter().zip(blocks) {
             starts.push(all.len() as u32);
@@ -174,6 +176,7 @@ impl<'a> Names<'a> {
                 may_end_info |= is_stale && names[1] == TARGET_INFO;
                 let former = is_stale.then(|| stale.find(names[0])).flatten();
                 let found = former.or_else(|| live.find(names[0]));
+                let found = found.filter(|(_, role, _)| !is_pushed || *role == Role::Value);
                 if let Some((family, Role::Value, _)) = found
                     && family.kind == FamilyKind::Counter
                 {
@@ -211,7 +214,7 @@ impl<'a> Names<'a> {
             *stem = has_company.then(|| *stems.entry(meaning.stem()).or_insert(number));
         }
         Self {
-            may_have_info: all.iter().any(|name| name.meaning.name == TARGET_INFO),
+            may_have_info: !is_pushed && all.iter().any(|name| name.meaning.name == TARGET_INFO),
             all,
             starts,
             may_end_info,
@@ -337,7 +340,7 @@ impl<'a> Gatherer<'a> {
     #[inline]
     fn add(&mut self, sample: Sample, histogram: Option<&[u8]>) {
         let Name { meaning, stem, .. } = &self.names.all[sample.series.name as usize];
-        if meaning.name == TARGET_INFO && histogram.is_none() {
+        if self.names.may_have_info && meaning.name == TARGET_INFO && histogram.is_none() {
             return (self.infos).push((sample, sample.position >= self.options.from));
         }
         match (histogram, *stem) {

@@ -28,14 +28,18 @@ pub(crate) struct RecordSlice {
     /// The record's position in the log.
     pub(crate) position: Position,
     pub(crate) end: Position,
-    /// The time of the scrape.
+    /// The time of the scrape, or of the newest pushed sample. Receivers go by this.
     pub(crate) timestamp_ms: i64,
+    /// The time of the record, which for a push is that of its arrival. Lag goes by this.
+    pub(crate) logged_ms: i64,
     /// The number of the record's `timeseries` fields or points in this payload.
     pub(crate) series: u32,
     /// The number of samples in these.
     pub(crate) samples: u32,
     /// Key of the record's target.
     pub(crate) target: u64,
+    /// See `Route::MAY_REPEAT`.
+    pub(crate) may_repeat: bool,
 }
 
 /// One sample or point of a payload.
@@ -458,6 +462,15 @@ impl Payload {
         let mut seen = AHashSet::new();
         let firsts = self.slices.iter().filter(|one| seen.insert(one.target));
         firsts.map(|one| one.position).collect()
+    }
+
+    /// The earliest `RecordSlice::logged_ms`.
+    pub(crate) fn logged_ms(&self) -> i64 {
+        self.slices
+            .iter()
+            .map(|one| one.logged_ms)
+            .min()
+            .unwrap_or(0)
     }
 
     /// Whether it has a later record of some target than `other` has.

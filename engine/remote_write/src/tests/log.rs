@@ -64,7 +64,7 @@ impl LogSource for Log {
     fn outline(&mut self, _: Option<usize>, from: Position) -> Option<Outline> {
         let at = self.entries.partition_point(|entry| entry.position < from);
         let entry = self.entries.get(at).filter(|_| at + 1 < self.entries.len());
-        let entry = entry.filter(|entry| &*entry.scrape.route.endpoints[0] == "test");
+        let entry = entry.filter(|entry| entry.scrape.route.has("test"));
         entry.map(Outline::of)
     }
 
@@ -83,9 +83,7 @@ impl LogSource for Log {
         let at = self.entries.partition_point(|entry| entry.position < from);
         match self.entries.get(at) {
             None => Next::End,
-            Some(entry) if &*entry.scrape.route.endpoints[0] == "test" => {
-                Next::Record(entry.clone())
-            }
+            Some(entry) if entry.scrape.route.has("test") => Next::Record(entry.clone()),
             Some(entry) => Next::Skip { next: entry.end },
         }
     }

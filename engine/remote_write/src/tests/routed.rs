@@ -813,3 +813,19 @@ fn the_parts_of_f3ba5ddf_tell_what_has_been_sent() {
         assert_eq!([world.numbers(0), world.numbers(1)], expected);
     }
 }
+
+#[test]
+fn pushed_and_scraped_tenants_take_no_places_from_each_other() {
+    use ringscrape_wal::definition::Route;
+    let mut world = World::new(tenants(1), (0..4).map(|n| format!("t{n}")));
+    for pushed in [0, 2] {
+        let route = &mut world.targets[pushed].0.route;
+        let own = route.endpoints.iter().map(|one| &**one);
+        *route = Route::new([Route::PUSHED].into_iter().chain(own));
+    }
+    (0..4).for_each(|target| world.scrape(target, false));
+    for _ in 0..20 {
+        world.pass(1_000, ACCEPTING);
+    }
+    assert_eq!(Vec::from_iter(world.stored.into_keys()), [0, 1, 2]);
+}

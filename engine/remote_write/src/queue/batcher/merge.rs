@@ -87,6 +87,7 @@ impl Batcher {
                     series,
                     samples: series,
                     is_rest: false,
+                    route: &scrape.route,
                     timestamp_ms: scrape.timestamp_ms,
                     timestamp_ms_newest: scrape.timestamp_ms,
                     now_ms: now.monotonic_ms,

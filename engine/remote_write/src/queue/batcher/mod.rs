@@ -123,7 +123,7 @@ impl Batcher {
         let (position, end, scrape) = (entry.position, entry.end, &*entry.scrape);
         let otlp = self.endpoint.otlp();
         if self.endpoint.send_metadata && otlp.is_none() {
-            self.metadata.observe(&scrape.layout);
+            self.metadata.observe_record(scrape);
         }
         let total = positions(scrape);
         let from = taken.min(total);
@@ -195,6 +195,7 @@ impl Batcher {
                 series: counts.samples,
                 samples: counts.samples,
                 is_rest: from > 0,
+                route: &scrape.route,
                 timestamp_ms: scrape.timestamp_ms,
                 timestamp_ms_newest: counts.timestamp_ms_newest,
                 now_ms: now.monotonic_ms,

@@ -9,10 +9,13 @@ use crate::queue::batch::{Payload, RecordSlice, Span};
 use crate::queue::sender::{Closed, SizeLimit};
 use ahash::AHashMap;
 use ringscrape_model::otlp::Encoding;
+use ringscrape_wal::definition::Route;
 use ringscrape_wal::scrape::Position;
 
 /// The uncompressed size of a batch if its merged records are taken apart, as they are to split it.
 pub(super) const UNMERGED_BYTES_MAX: usize = 8 << 20;
+/// Older pushed samples count as this old, because an age probe climbs in steps of half an hour.
+const PUSHED_AGE_MS_MAX: i64 = 24 * 3_600_000;
 
 /// The batch that is currently being filled with samples.
 #[derive(Debug, Default)]
@@ -58,7 +61,7 @@ pub(crate) struct OpenBatch {
 /// The argument of `OpenBatch::add`. It describes the samples of one log record that have just been
 /// encoded into the request.
 #[derive(Debug, Clone, Copy)]
-pub(super) struct Added {
+pub(super) struct Added<'a> {
     pub(super) target_key: u64,
     pub(super) replica: Replica,
     pub(super) position: Position,
@@ -66,6 +69,7 @@ pub(super) struct Added {
     /// See `RecordSlice`.
     pub(super) series: u32,
     pub(super) samples: u32,
+    pub(super) route: &'a Route,
     /// Whether these samples continue a log record whose first samples were added earlier.
     pub(super) is_rest: bool,
     pub(super) timestamp_ms: i64,
@@ -215,7 +219,7 @@ impl OpenBatch {
 
     /// Updates the batch's bookkeeping after samples of one log record, at least one, have been
     /// encoded into the request.
-    pub(super) fn add(&mut self, added: Added) {
+    pub(super) fn add(&mut self, added: Added<'_>) {
         if self.is_empty() {
             self.opened_ms = added.now_ms;
             (self.first, self.end) = (added.position, added.end);
@@ -234,10 +238,18 @@ impl OpenBatch {
         self.slices.push(RecordSlice {
             position: added.position,
             end: added.end,
-            timestamp_ms: added.timestamp_ms,
+            timestamp_ms: match added.route.has(Route::PUSHED) {
+                true => added.timestamp_ms_newest.clamp(
+                    added.timestamp_ms.saturating_sub(PUSHED_AGE_MS_MAX),
+                    added.timestamp_ms,
+                ),
+                false => added.timestamp_ms,
+            },
+            logged_ms: added.timestamp_ms,
             series: added.series,
             samples: added.samples,
             target: added.target_key,
+            may_repeat: added.route.has(Route::MAY_REPEAT),
         });
         if added.replica != Replica::None || !self.replicas.is_empty() {
             let key = added.target_key;

@@ -121,6 +121,7 @@ impl Batcher {
                 series: added.len() as u32,
                 samples: added.iter().sum(),
                 is_rest: from > 0,
+                route: &scrape.route,
                 timestamp_ms: scrape.timestamp_ms,
                 timestamp_ms_newest: counts.timestamp_ms_newest,
                 now_ms: now.monotonic_ms,

@@ -21,6 +21,7 @@ use crate::queue::stream::Stream;
 use crate::read::source::{LogSource, Next};
 use ahash::AHashMap;
 use ringscrape_model::routing::{Tenants, is_tenant_id};
+use ringscrape_wal::definition::Route;
 use ringscrape_wal::scrape::Position;
 use ringscrape_wal::tail::Entry;
 use std::sync::Arc;
@@ -296,7 +297,11 @@ impl EndpointQueue {
         if let Some(index) = self.find(id)? {
             return Ok(index);
         }
-        let seat = self.dealer.seats.take(id, self.settings().count_max);
+        let is_pushed = entry.scrape.route.has(Route::PUSHED);
+        let seat = self
+            .dealer
+            .seats
+            .take(id, self.settings().count_max, is_pushed);
         let seat = seat.ok_or(Unroutable::TooMany)?;
         let cursor = (self.dealer.head, self.options.highest_sent);
         Ok(self.add_tenant(Some(seat), cursor, now))

@@ -166,7 +166,13 @@ impl Sender {
             );
         } else {
             // A scrape's last series is one that the engine adds, and so is likely to be valid.
-            let (all, first) = (payload.list(), payload.first);
+            let (all, firsts) = (payload.list(), payload.first_records());
+            let firsts = payload
+                .slices
+                .iter()
+                .filter(|one| firsts.contains(&one.position));
+            let oldest = firsts.min_by_key(|one| (one.timestamp_ms, one.position));
+            let first = oldest.map(|one| one.position);
             let test = all
                 .iter()
                 .rposition(|one| Some(one.record.position) == first);

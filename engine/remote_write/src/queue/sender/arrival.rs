@@ -152,7 +152,7 @@ impl Sender {
         }
     }
 
-    fn halve_records(&mut self, sequence: u64) {
+    pub(super) fn halve_records(&mut self, sequence: u64) {
         let payload = self.take_payload(sequence);
         let parts = payload.halve_between_slices(&mut self.compressor);
         self.put_parts(sequence, parts);

@@ -152,7 +152,7 @@ impl Deferred {
                     acknowledged: record.position,
                     next: record.position,
                     has_failed: true,
-                    timestamp_ms: Some(record.timestamp_ms),
+                    timestamp_ms: Some(record.logged_ms),
                 });
             }
             (target.end, target.has_passed) = (target.end.max(record.end), true);
@@ -222,7 +222,7 @@ impl Deferred {
                 acknowledged: record.position,
                 next: record.end,
                 has_failed: true,
-                timestamp_ms: Some(record.timestamp_ms),
+                timestamp_ms: Some(record.logged_ms),
             };
             let target = self.targets.entry(record.target).or_default();
             target.end = target.end.max(record.end);

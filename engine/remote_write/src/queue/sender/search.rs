@@ -35,6 +35,8 @@ const SEARCH_MS_MAX: u64 = 30_000;
 const FOUND_MANY: usize = 8;
 /// What this many searches within one kind of metric find may make the others needless.
 const SEARCHES_OF_KIND_MAX: usize = 2;
+/// Each round compresses all later ones again, and a push can bring thousands of rounds.
+const ROUNDS_MAX: usize = 64;
 
 impl Sender {
     /// Takes a token from the rate limiter for the batch's next bisection request. Returns `None`
@@ -254,7 +256,12 @@ impl Sender {
             self.flow.size.plain(),
         );
         if payload.has_a_target_twice() {
-            self.split_into_rounds(sequence);
+            let mut targets = Vec::from_iter(payload.slices.iter().map(|slice| slice.target));
+            targets.sort_unstable();
+            match targets.chunk_by(u64::eq).any(|own| own.len() > ROUNDS_MAX) {
+                true => self.halve_records(sequence),
+                false => self.split_into_rounds(sequence),
+            }
             return true;
         }
         let are_first = match self.flow.culprits.newest_untried(all) {

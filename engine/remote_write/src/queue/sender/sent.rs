@@ -45,7 +45,7 @@ impl Sent {
 
     /// Whether an earlier process or a deferred batch may have sent this record.
     pub(super) fn may_be_resent(&self, slice: &RecordSlice) -> bool {
-        slice.position < self.resend_end
+        slice.position < self.resend_end || slice.may_repeat
     }
 
     /// Whether the saved cursor says that an earlier process has sent the record at `position`.

@@ -442,7 +442,7 @@ impl Sender {
         now: Now,
     ) {
         let (backoff, flow) = (self.backoff(), &mut *self.flow);
-        let timestamp_ms = payloads.first().map(|one| one.timestamp_ms);
+        let timestamp_ms = payloads.first().map(Payload::logged_ms);
         let count = |all: &[Payload]| all.iter().map(|one| one.series).sum::<u32>();
         let read = count(&payloads);
         let picked = payloads

@@ -166,7 +166,7 @@ impl Batch {
     pub(super) fn deferred(payloads: VecDeque<Payload>, backoff: Backoff, now_ms: u64) -> Self {
         let slices = payloads.iter().flat_map(|payload| &payload.slices);
         let newest_ms = slices.map(|slice| slice.timestamp_ms).max().unwrap_or(0);
-        let timestamps_ms = (payloads[0].timestamp_ms, newest_ms);
+        let timestamps_ms = (payloads[0].logged_ms(), newest_ms);
         Self::new(Kind::Deferred, payloads, backoff, timestamps_ms, now_ms)
     }
 
