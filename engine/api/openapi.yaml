@@ -3,7 +3,7 @@ openapi: 3.1.0
 info:
   title: ringscrape
   version: 0.2.0
-  description: 'Answers may get more fields. Routes of Prometheus for queries, rules and pushed samples answer with an error that says why an agent does not serve them.'
+  description: 'Answers may get more fields. Routes of Prometheus for queries, rules and OTLP answer with an error that says why an agent does not serve them.'
 servers: [{url: ../..}]
 security: [{}, {user: []}, {token: []}]
 paths:
@@ -466,6 +466,36 @@ paths:
                 properties:
                   status: {const: success}
                   data: {type: object, properties: {endpoints: {type: array, items: {type: object}}}}
+        default: {$ref: '#/components/responses/Error'}
+  /api/v1/pushes:
+    get:
+      operationId: getPushes
+      summary: The senders that push to this node.
+      responses:
+        '200':
+          description: Success.
+          content:
+            application/json:
+              schema:
+                type: object
+                properties:
+                  status: {const: success}
+                  data:
+                    type: object
+                    properties:
+                      enabled: {type: boolean}
+                      nowMs: {type: integer}
+                      samples: {type: integer}
+                      series: {type: integer}
+                      senderCount: {type: integer}
+                      senders: {type: array, items: {type: object}}
+        default: {$ref: '#/components/responses/Error'}
+  /api/v1/write:
+    post:
+      operationId: write
+      summary: Takes remote write 1.0 or 2.0, with --web.enable-remote-write-receiver.
+      responses:
+        '204': {description: The samples are in the WAL.}
         default: {$ref: '#/components/responses/Error'}
   /api/v1/target:
     get:

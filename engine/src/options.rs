@@ -87,6 +87,10 @@ pub struct Tuning {
     pub shards_max: Option<usize>,
     /// Whether the samples of a dead node's targets are sent without waiting for it to restart.
     pub skips_crash_wait: bool,
+    /// Whether `POST /api/v1/write` takes remote write.
+    pub takes_pushes: bool,
+    /// The header by which such a request may choose its tenant.
+    pub push_tenant_header: Option<String>,
 }
 
 impl Options {

@@ -2,7 +2,8 @@
 //! until shutdown.
 
 use crate::control::{
-    Control, Gossip, Launcher, Listeners, LogSender, Scaling, Service, Threads, has_saved_fences,
+    Control, Gossip, Launcher, Listeners, LogSender, Pushing, Scaling, Service, Threads,
+    has_saved_fences,
 };
 use crate::gossip::{ClusterOptions, DirectoryLink, GOSSIP_MESSAGES_MAX, GossipThread, Place};
 use crate::options::{Options, RunError, Tuning};
@@ -115,7 +116,11 @@ pub fn run_tuned(mut options: Options, tuning: &Tuning) -> Result<(), RunError> 
         warn_of_few_files();
         let storage_path = storage.path().to_owned();
         let folder = WatchedFolder::new(storage);
+        let pushing = Pushing::start(&options, tuning, shared)?;
+        let for_pushes = pushing.as_ref().map_or(0, |own| own.connections);
+        sites.allow_for_pushes(for_pushes as usize / listeners.api.len());
         let launcher = Launcher {
+            for_pushes,
             io,
             cores,
             shared: shared.clone(),
@@ -158,6 +163,7 @@ pub fn run_tuned(mut options: Options, tuning: &Tuning) -> Result<(), RunError> 
             gossip,
             launcher,
             scaling,
+            pushing,
         };
         Control::new(Arc::new(options), (config, known), sites, threads, service)
             .run(listeners)

@@ -103,6 +103,12 @@ impl<'a> Coverage<'a> {
         })
     }
 
+    /// The entry of a route which says that an endpoint gets its records as they are.
+    #[doc(hidden)]
+    pub fn whole(identity: &str) -> String {
+        entry(identity, None, false)
+    }
+
     /// Whether the record is sent as it is.
     pub fn is_empty(self) -> bool {
         self.0.is_empty()

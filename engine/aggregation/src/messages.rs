@@ -5,6 +5,7 @@ use crate::collector::Parcel;
 use crate::record::{self, Note};
 use crate::rules::Settings;
 use ahash::AHashSet;
+use ringscrape_wal::definition::Route;
 use ringscrape_wal::scrape::{Position, Scrape};
 use ringscrape_wal::tail::Entry;
 use std::sync::Arc;
@@ -120,7 +121,10 @@ impl Item {
             })
         } else if record::is_own(scrape) {
             Self::Results
-        } else if record::is_zeros(scrape) || scrape.values.len() != scrape.layout.len as usize {
+        } else if record::is_zeros(scrape)
+            || scrape.route.has(Route::PUSHED)
+            || scrape.values.len() != scrape.layout.len as usize
+        {
             Self::Other
         } else {
             let is_replica = replicas.contains(&scrape.target.key);

@@ -19,6 +19,7 @@ mod liveness;
 mod metadata;
 mod parameters;
 mod prometheus;
+mod push;
 mod router;
 mod sending;
 mod status;
@@ -34,6 +35,7 @@ pub use status::ProcessStatus;
 #[doc(hidden)]
 pub use {
     inspect::Inspector,
+    push::Pushes,
     router::{monitoring_router, router_with},
 };
 

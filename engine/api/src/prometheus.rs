@@ -24,8 +24,8 @@ use std::collections::BTreeMap;
 const OF_A_SERVER: &str = "query query_range query_exemplars format_query parse_query labels \
     label/{name}/values series search/{what} read alerts alertmanagers rules status/tsdb \
     status/tsdb/blocks admin/tsdb/{action}";
-/// Those at which Prometheus or vmagent take pushed samples.
-const OF_PUSHES: &str = "write otlp/v1/metrics import import/{*format}";
+/// Those at which Prometheus or vmagent take pushed samples in other protocols.
+const OF_PUSHES: &str = "otlp/v1/metrics import import/{*format}";
 /// Those for Prometheus' own pages.
 const OF_PAGES: &str = "notifications notifications/live status/self_metrics";
 /// The most bytes of labels in the steps of one target.
@@ -58,7 +58,7 @@ async fn no_queries() -> Response {
 }
 
 async fn no_pushes() -> Response {
-    let text = "ringscrape takes no pushed samples: send them to the receiver of `remote_write`";
+    let text = "ringscrape takes no pushed samples here, but only by remote write at /api/v1/write";
     failure(StatusCode::NOT_FOUND, "not_found", text)
 }
 

@@ -8,7 +8,7 @@ use super::{
 };
 use crate::envelope::{large_success, run_blocking};
 use crate::inspect::{self, Inspector};
-use crate::{discovered, metadata, status, web};
+use crate::{discovered, metadata, push, status, web};
 use axum::Router;
 use axum::extract::{Query as UrlQuery, Request, State};
 use axum::http::{HeaderMap, StatusCode, header};
@@ -73,6 +73,8 @@ pub fn router_with(
         .route("/api/v1/status/config", get(status::config))
         .route("/api/v1/status/flags", get(status::flags))
         .route("/api/v1/status/runtimeinfo", get(status::runtime_info))
+        .route("/api/v1/pushes", get(push::show))
+        .route("/api/v1/write", any(push::write))
         .route("/version", get(version))
         .merge(cluster::routes())
         .merge(configs::routes())

@@ -113,6 +113,18 @@ metrics! {
         "Open connections to the web server. The limit is 128.";
     WEB_EVICTED = Counter "ringscrape_web_connections_evicted_total" []
         "Connections that were closed to make room for new ones, while they were idle or waited for their client or their turn.";
+    PUSH_REQUESTS = Counter "ringscrape_push_requests_total" ["result"]
+        "Remote write requests that this node has received, by result: written, or the reason for the refusal.";
+    PUSH_SAMPLES = Counter "ringscrape_push_samples_total" ["type"]
+        "Pushed samples that were written to the WAL, by type: float or histogram.";
+    PUSH_INVALID_SAMPLES = Counter "ringscrape_push_invalid_samples_total" []
+        "Pushed samples that were refused for their labels or timestamps, while the rest of their request was written.";
+    PUSH_EXEMPLARS_DROPPED = Counter "ringscrape_push_exemplars_dropped_total" []
+        "Pushed exemplars that were dropped because no sample of their series came.";
+    PUSH_CACHED_SERIES = Gauge "ringscrape_push_cached_series" []
+        "Pushed series whose labels are in memory.";
+    PUSH_CACHE_BYTES = Gauge "ringscrape_push_cache_bytes" []
+        "Estimated memory of the cached pushed series and their metadata.";
     WEB_CONFIG_SUCCESSFUL = Gauge "ringscrape_web_config_last_reload_successful" []
         "1 if the last load of the web configuration and its certificates succeeded, 0 if the old ones are still in use.";
     WEB_CONFIG_TIME = Gauge "ringscrape_web_config_last_reload_success_timestamp_seconds" []

@@ -42,7 +42,9 @@ pub async fn serve(listener: TcpListener, router: Router, sites: Arc<Sites>) {
     let mut connections = Connections::default();
     loop {
         let (socket, address) = accept(&listener).await;
-        connections.make_room(&sites.figures).await;
+        connections
+            .make_room(sites.for_pushes(), &sites.figures)
+            .await;
         let (router, sites) = (router.clone(), sites.clone());
         connections.add(address.ip(), |activity| {
             task::spawn(task::as_request(connection(

@@ -83,10 +83,10 @@ impl Connections {
     }
 
     /// Returns once there is room for one more connection.
-    pub(super) async fn make_room(&mut self, figures: &Figures) {
+    pub(super) async fn make_room(&mut self, for_pushes: usize, figures: &Figures) {
         loop {
             self.open.retain(|(_, _, task)| !task.is_finished());
-            if self.open.len() < CONNECTIONS_MAX {
+            if self.open.len() < CONNECTIONS_MAX + for_pushes {
                 return;
             }
             let waits = self.open.iter();

@@ -12,7 +12,7 @@ use sha2::{Digest, Sha256};
 use std::collections::BTreeMap;
 use std::net::IpAddr;
 use std::path::{Path, PathBuf};
-use std::sync::atomic::Ordering;
+use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 use tokio::sync::watch;
@@ -46,6 +46,7 @@ pub struct Sites {
     pub(super) figures: Figures,
     /// The password checker; `None` without a web configuration file.
     passwords: Option<Passwords>,
+    for_pushes: AtomicUsize,
 }
 
 /// A hash of the content of all files.
@@ -181,7 +182,18 @@ impl Sites {
             }),
             figures: Figures::new(clock::now_ms()),
             passwords: path.map(|_| Passwords::start()).transpose()?,
+            for_pushes: AtomicUsize::new(0),
         }))
+    }
+
+    /// Gives each listener room for this many more connections, which senders keep open.
+    #[doc(hidden)]
+    pub fn allow_for_pushes(&self, connections: usize) {
+        self.for_pushes.store(connections, Ordering::Relaxed);
+    }
+
+    pub(super) fn for_pushes(&self) -> usize {
+        self.for_pushes.load(Ordering::Relaxed)
     }
 
     /// The web configuration in use.

@@ -17,6 +17,7 @@ use crate::scraping::retired::RetiredScrapes;
 use crate::scraping::series_limits;
 use futures_util::future::BoxFuture;
 use ringscrape_cluster::now::{Now, SetBack};
+use ringscrape_push::{Part, Refusal};
 use ringscrape_remote_write::internal::ShardPoster;
 use ringscrape_runtime::task;
 use ringscrape_wal::scrape::{Position, Scrape};
@@ -140,6 +141,28 @@ pub enum Message {
     Aggregation(aggregating::Message),
     /// A message from [`Questions`], with the place that it takes.
     Question(Box<Message>, OwnedSemaphorePermit),
+    /// Append these pushed records, and reply once they are written.
+    Push(Box<Part>, PushReply),
+}
+
+/// The way to answer a push. It keeps the push's turn, even if its sender has given up.
+#[derive(Debug)]
+pub struct PushReply {
+    answer: oneshot::Sender<Result<(), Refusal>>,
+    _turn: Arc<OwnedSemaphorePermit>,
+}
+
+impl PushReply {
+    pub(crate) fn new(
+        _turn: Arc<OwnedSemaphorePermit>,
+    ) -> (Self, oneshot::Receiver<Result<(), Refusal>>) {
+        let (answer, answered) = oneshot::channel();
+        (Self { answer, _turn }, answered)
+    }
+
+    pub(crate) fn send(self, result: Result<(), Refusal>) {
+        let _ = self.answer.send(result);
+    }
 }
 
 /// What a shard leaves to those that replace it, besides its log.
@@ -166,7 +189,11 @@ impl Message {
     pub(crate) fn is_paced(&self) -> bool {
         !matches!(
             self,
-            Self::Question(..) | Self::Aggregation(_) | Self::SeriesLimits(_) | Self::EndSeries(_)
+            Self::Question(..)
+                | Self::Push(..)
+                | Self::Aggregation(_)
+                | Self::SeriesLimits(_)
+                | Self::EndSeries(_)
         )
     }
 }

@@ -12,6 +12,7 @@ mod inspection;
 mod interface;
 pub mod log;
 pub mod memory;
+mod receiver;
 mod scraping;
 mod shard;
 mod shared;
@@ -37,6 +38,7 @@ pub mod internal {
     pub use crate::log::newer::{NEWER_FOLDER, keep_newer};
     pub use crate::memory::budget::{Budget, Limit, REMEDY, Source};
     pub use crate::memory::heap::quick_heap_bytes;
+    pub use crate::receiver::{PushCache, PushReceiver};
     pub use crate::scraping::access::AccessLoader;
     pub use crate::scraping::series_limits;
     pub use crate::shared::Shared;

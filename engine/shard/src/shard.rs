@@ -13,14 +13,14 @@ use crate::clock;
 use crate::delivery::aggregating::Aggregating;
 use crate::delivery::{Delivery, JobDone, routing};
 use crate::executor::{self, Sleeper};
-use crate::inbox::{Inbox, Message, Retired};
+use crate::inbox::{Inbox, Message, PushReply, Retired};
 use crate::inspection::{Inspection, View};
 use crate::interface::figures::ShardFigures;
 use crate::interface::options::ShardOptions;
 use crate::interface::{FromShard, MAILBOX_MESSAGES_MAX, ShardIndex, sending_now};
 use crate::log::live::{LogTasks, RECOVERY_POLL_MS};
 use crate::log::reads::Reads;
-use crate::log::shard_dir;
+use crate::log::{SyncPolicy, shard_dir};
 use crate::memory::budget::Budget;
 use crate::memory::heap;
 use crate::scraping::open_files::OpenFiles;
@@ -29,6 +29,7 @@ use crate::scraping::{self, Fetcher, Scrapes};
 use crate::shared::Shared;
 use crate::targets::totals::Totals;
 use ringscrape_assignment::shard_of;
+use ringscrape_push::Appender;
 use ringscrape_runtime::task;
 use ringscrape_wal::log::{LogOptions, ShardLog};
 use ringscrape_wal::quota::Quota;
@@ -70,6 +71,8 @@ pub(crate) struct Shard {
     open_files: OpenFiles,
     ticks: Ticks,
     scrapes: Scrapes,
+    pushes: Appender<PushReply>,
+    adopted_bytes: Arc<AtomicU64>,
     log: Rc<RefCell<ShardLog>>,
     log_tasks: LogTasks,
     reads: Reads,
@@ -148,6 +151,8 @@ impl Shard {
                 shared.budget,
                 (shared.malformed, shared.appended),
             ),
+            pushes: Appender::new(options.sync == SyncPolicy::Always),
+            adopted_bytes: shared.adopted_bytes,
             inbox,
             message: None,
             reports,
@@ -211,6 +216,7 @@ impl Shard {
             self.ticks.note(&self.fetcher, in_flight, activity);
             self.keep_budget();
             more |= self.scrapes.hand_over_some();
+            more |= self.pushes.has_queued() && self.append_pushes();
             let feed_at_ms =
                 (self.aggregating).advance(&self.scrapes, &self.delivery, &self.log.borrow());
             let send_at_ms = self.deliver().min(feed_at_ms);
@@ -242,6 +248,7 @@ impl Shard {
             self.finish_jobs();
             self.sleep(Duration::from_millis(1)).await?;
         }
+        self.pushes.settle(&self.log.borrow(), PushReply::send);
         // Wait for the background read of the targets' last scrapes to end. Usually it only has to
         // finish its current batch.
         let deadline_ms = clock::monotonic_ms() + RESTORE_END_MS_MAX;
@@ -272,10 +279,26 @@ impl Shard {
         self.aggregating.check()
     }
 
+    /// Returns whether more records are queued.
+    fn append_pushes(&mut self) -> bool {
+        let state = (self.adopted_bytes.load(Relaxed), clock::now_ms());
+        (self.pushes).advance(&mut self.log.borrow_mut(), state, PushReply::send);
+        // A sender has only one request in flight for each of its queues.
+        if self.pushes.is_waiting() {
+            self.log_tasks.driver().write_now();
+        }
+        self.pushes.has_queued()
+    }
+
     /// Sends what is due. Returns the latest monotonic time for the next call.
     fn deliver(&mut self) -> u64 {
         self.finish_jobs();
-        let (now, next_record_ms) = (sending_now(), self.next_record_ms());
+        let now = sending_now();
+        // A push may come at any time, and fill up a request.
+        let next_record_ms = match self.pushes.is_in_use() {
+            true => 0,
+            false => self.next_record_ms(),
+        };
         let log = &mut self.log.borrow_mut();
         // While the log cannot be written, a crash would lose all that is unsent.
         if self.scrapes.handovers().take_needs_flush() || log.suspended() {
@@ -407,6 +430,7 @@ impl Shard {
             Message::WatchClock(reports, since) => self.scrapes.watch_clock(reports, since),
             Message::LastFigures(answer) => self.last_figures = Some(answer),
             Message::Question(message, _place) => self.take(*message),
+            Message::Push(part, reply) => self.pushes.add(*part, reply),
             Message::CanRetire(is_urgent, answer) => drop(answer.send(self.can_retire(is_urgent))),
             Message::Retire(answer) => self.retiring = Some(answer),
             Message::Inherit(all, settings) => {
@@ -417,6 +441,7 @@ impl Shard {
                 self.stop_deadline_ms = Some(deadline_ms);
                 self.scrapes.cancel_running(&mut self.fetcher);
                 self.scrapes.end_removed(&mut self.fetcher);
+                self.pushes.stop();
                 self.aggregating.stop();
                 self.delivery.flush();
             }
@@ -446,7 +471,7 @@ impl Shard {
     fn count_cpu(&mut self) {
         let (all_us, own_us) = &mut self.cpu_us;
         let before_us = std::mem::replace(own_us, clock::thread_cpu_us());
-        if self.scrapes.targets().len() > 0 {
+        if self.scrapes.targets().len() > 0 || self.pushes.is_in_use() {
             all_us.fetch_add(*own_us - before_us, Relaxed);
         }
     }
@@ -494,6 +519,7 @@ impl Shard {
     /// Frees the series that no target has any more.
     fn sweep_series(&mut self) {
         self.scrapes.sweep_series();
+        self.pushes.sweep(&mut self.log.borrow_mut());
         self.delivery.sweep();
     }
 
@@ -505,6 +531,9 @@ impl Shard {
         if self.has_disk_work() {
             executor::run_tasks().await;
             write_at = self.log_tasks.driver().poll(Instant::now());
+        }
+        if self.pushes.is_waiting() {
+            self.pushes.settle(&self.log.borrow(), PushReply::send);
         }
         let now_us = clock::monotonic_us();
         let now_ms = now_us / 1_000;

@@ -22,6 +22,8 @@ pub struct Shared {
     pub appended: Arc<Appended>,
     /// The CPU time that shards with targets have used, in microseconds.
     pub cpu_us: Arc<AtomicU64>,
+    /// The size of the adopted logs, which share the limit of the node's own.
+    pub adopted_bytes: Arc<AtomicU64>,
     pub(crate) delivery: Commons,
     /// By storage path, the sizes of its logs and the number of its shards' targets.
     pub(crate) usages: Arc<Registry<PathBuf, Usage>>,

@@ -11,6 +11,7 @@ mod desired;
 mod endpoints;
 mod growth;
 mod jobs;
+mod pushing;
 mod reconcile;
 mod reports;
 mod series_budgets;
@@ -27,6 +28,7 @@ use desired::Routes;
 use endpoints::Endpoints;
 pub(crate) use endpoints::log_sender::LogSender;
 use jobs::{Jobs, Origin, Relabelling, Update};
+pub(crate) use pushing::Pushing;
 use reconcile::Changed;
 use reports::{Readings, Reporter};
 use ringscrape_api::{MoreQuery, Query};
@@ -67,6 +69,8 @@ pub(crate) struct Threads {
     pub(crate) gossip: Option<Gossip>,
     pub(crate) launcher: Launcher,
     pub(crate) scaling: Scaling,
+    /// `None` unless the node takes pushes.
+    pub(crate) pushing: Option<Pushing>,
 }
 
 /// Connects the rooms of the control plane.
@@ -92,6 +96,7 @@ pub(crate) struct Control {
     series_budgets: SeriesBudgets,
     launcher: Launcher,
     scaling: Scaling,
+    pushing: Option<Pushing>,
 
     // The API and what it shows.
     web: Web,
@@ -160,6 +165,7 @@ impl Control {
             gossip,
             launcher,
             scaling,
+            pushing,
         } = threads;
         let (discovered, updates) = mpsc::channel(UPDATES_MAX);
         let mut endpoints = Endpoints::new(&options.storage_path);
@@ -185,7 +191,8 @@ impl Control {
         });
         let sources = Sources::new(config, known, service, options.clone(), sites.clone());
         let (started_ms, _) = sources.last_reload();
-        let (web, (asked, asked_more)) = Web::new(network, sites, to_gossip);
+        let pushes = pushing.as_ref().map(|own| own.pushes.clone());
+        let (web, (asked, asked_more)) = Web::new(network, sites, to_gossip, pushes);
         Self {
             sources,
             discovery: Discovery::with_settings(discovered),
@@ -201,6 +208,7 @@ impl Control {
             series_budgets: SeriesBudgets::new(),
             launcher,
             scaling,
+            pushing,
             shards,
             web,
             asked,
@@ -389,6 +397,7 @@ impl Control {
             Event::Hangup => self.sources.request_reload(None),
             Event::Sources(SourceEvent::Loaded(loaded)) => self.relabelling.add_reload(*loaded),
             Event::Stop(signal) => {
+                self.pushing.iter_mut().for_each(Pushing::stop);
                 let (flush_ms, stops_early) =
                     (self.options.flush_deadline_ms, self.options.stops_early);
                 let clustering = self.clustering.as_mut();

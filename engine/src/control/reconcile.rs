@@ -72,6 +72,10 @@ impl Control {
             clustering.note_progress(&self.jobs);
             self.aggregation.set_takeovers(|| clustering.takeovers());
         }
+        if let Some(pushing) = &mut self.pushing {
+            let endpoints = &self.sources.config().remote_write;
+            (pushing.reconcile(endpoints, &self.shards, self.clustering.as_ref())).await;
+        }
         Ok(())
     }
 

@@ -4,7 +4,7 @@ use super::shards::Shards;
 use crate::options::Options;
 use crate::server::{self, FiguresNow, Sites};
 use crate::task;
-use ringscrape_api::{ApiOptions, MoreQuery, Query, configs, monitoring_router};
+use ringscrape_api::{ApiOptions, MoreQuery, Pushes, Query, configs, monitoring_router};
 use ringscrape_gossip::ToGossip;
 use ringscrape_runtime::background::Background;
 use std::sync::Arc;
@@ -26,6 +26,7 @@ pub(super) struct Web {
     gossip: Option<mpsc::WeakSender<ToGossip>>,
     sites: Arc<Sites>,
     config_changes: Arc<configs::Shared>,
+    pub(super) pushes: Option<Arc<Pushes>>,
 }
 
 /// The sockets of the web server.
@@ -43,6 +44,7 @@ impl Web {
         network: Background,
         sites: Arc<Sites>,
         gossip: Option<mpsc::WeakSender<ToGossip>>,
+        pushes: Option<Arc<Pushes>>,
     ) -> (Self, Asked) {
         let (queries, asked) = mpsc::channel(QUERIES_MAX);
         let (more_queries, asked_more) = mpsc::channel(QUERIES_MAX);
@@ -53,6 +55,7 @@ impl Web {
             gossip,
             sites,
             config_changes: Arc::default(),
+            pushes,
         };
         (web, (asked, asked_more))
     }
@@ -75,7 +78,10 @@ impl Web {
             self.sites.clone(),
             shards.inspector(),
         );
-        let api = options.mount.apply(api);
+        let api = options.mount.apply(match self.pushes.clone() {
+            Some(pushes) => pushes.enable(api),
+            None => api,
+        });
         let _on_network = self.network.enter();
         let serve = |one| task::spawn(server::serve(one, api.clone(), self.sites.clone()));
         let followed = task::spawn(self.sites.clone().follow());

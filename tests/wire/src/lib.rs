@@ -4,6 +4,7 @@
 
 #![forbid(unsafe_code)]
 
+pub mod protobuf;
 pub mod server;
 pub mod wait;
 pub mod write_request;

@@ -40,16 +40,15 @@ pub(crate) const NO_EFFECT: &[(&str, bool)] = &[
 ];
 
 /// Switches that are off by default, so that `--no-NAME` changes nothing.
-const SWITCHES: [&str; 2] = ["config.auto-reload", "web.enable-lifecycle"];
+const SWITCHES: [&str; 3] = [
+    "config.auto-reload",
+    "web.enable-lifecycle",
+    "web.enable-remote-write-receiver",
+];
 /// Flags for which Prometheus takes an empty value as none.
 const MAY_BE_EMPTY: [&str; 3] = ["web.config.file", "web.external-url", "web.route-prefix"];
-/// The flags and features with which Prometheus takes pushed samples, which would be lost here.
-const RECEIVERS: [&str; 4] = [
-    "web.enable-remote-write-receiver",
-    "web.enable-otlp-receiver",
-    "remote-write-receiver",
-    "otlp-write-receiver",
-];
+/// The flags and features with which Prometheus takes OTLP, which would be lost here.
+const RECEIVERS: [&str; 2] = ["web.enable-otlp-receiver", "otlp-write-receiver"];
 
 /// Prefixes of Prometheus server flags that `run` rejects, each with advice.
 const REFUSED: &[(&str, &str)] = &[
@@ -175,7 +174,7 @@ pub(crate) fn filter(
 }
 
 fn not_received(flag: &str) -> String {
-    format!("--{flag}: no metrics are received here: send them elsewhere, and leave it out")
+    format!("--{flag}: no metrics are received by OTLP: send remote write, and leave it out")
 }
 
 /// Applies the features that `run` ignores, and that decide which series Prometheus sends.
@@ -187,6 +186,14 @@ fn follow_prometheus(
     let has = |name: &str| features.iter().any(|one| one == name);
     if let Some(feature) = RECEIVERS.into_iter().find(|name| has(name)) {
         return Err(not_received(&format!("enable-feature={feature}")));
+    }
+    if has("remote-write-receiver") {
+        let flag = "--web.enable-remote-write-receiver";
+        filtered
+            .notes
+            .retain(|note| !note.contains("=remote-write-receiver "));
+        filtered.arguments.retain(|argument| argument != flag);
+        filtered.arguments.push(flag.into());
     }
     if has("native-histograms") {
         filtered.features = filtered.features.with_native_histograms();
@@ -251,10 +258,7 @@ mod tests {
                 "--storage.retention-hours",
             ),
             ("--query.timeout=1m", "leave it out"),
-            (
-                "--web.enable-remote-write-receiver",
-                "no metrics are received",
-            ),
+            ("--web.enable-otlp-receiver", "no metrics are received"),
         ] {
             let reason = filtered(&format!("ringscrape run {flag}")).unwrap_err();
             assert!(reason.contains(says), "{reason}");
@@ -292,9 +296,12 @@ mod tests {
         assert!(agent.notes.is_empty(), "{agent:?}");
         for flag in [
             "web.enable-otlp-receiver",
-            "enable-feature=agent,remote-write-receiver",
+            "enable-feature=agent,otlp-write-receiver",
         ] {
             assert!(filtered(&format!("ringscrape --{flag}")).is_err(), "{flag}");
         }
+        let relay = filtered("ringscrape --enable-feature=agent,remote-write-receiver").unwrap();
+        assert_eq!(relay.arguments[2..], ["--web.enable-remote-write-receiver"]);
+        assert!(relay.notes.is_empty(), "{relay:?}");
     }
 }

@@ -383,6 +383,18 @@ pub(crate) struct RunArguments {
     /// These are POST /api/v1/cluster/forget and /debug/ring.
     #[arg(long = "web.enable-forget")]
     enable_forget: bool,
+    /// Take remote write at POST /api/v1/write, and send it on to the file's endpoints.
+    #[arg(long = "web.enable-remote-write-receiver")]
+    takes_pushes: bool,
+    /// Header by which a sender chooses its tenant, such as X-Scope-OrgID.
+    ///
+    /// It applies to endpoints with `tenant`. Without this flag, pushes go to `tenant.default`.
+    #[arg(
+        long = "web.remote-write-receiver.tenant-header",
+        value_name = "NAME",
+        requires = "takes_pushes"
+    )]
+    push_tenant_header: Option<String>,
     /// Allow reading the scraping service's configurations through the API.
     ///
     /// This enables GET /agent/api/v1/configs/NAME and listings with contents. Secrets are hidden.
@@ -444,6 +456,10 @@ impl RunArguments {
         let mut tuning = Tuning::default();
         tuning.shards_max = self.shards_max.or(go_threads).map(usize::from);
         tuning.skips_crash_wait = self.cluster.skips_crash_wait;
+        tuning.takes_pushes = self.takes_pushes;
+        tuning
+            .push_tenant_header
+            .clone_from(&self.push_tenant_header);
         tuning
     }
 

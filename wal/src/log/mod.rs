@@ -489,6 +489,24 @@ impl ShardLog {
         self.written
     }
 
+    /// What `written_end` will be after all pending writes, unless one fails.
+    #[doc(hidden)]
+    pub fn queued_end(&self) -> Position {
+        let open = self.open.as_ref().map(|_| self.end());
+        let closed = || {
+            self.outbox.iter().rev().find_map(|write| match write {
+                Write::Bytes {
+                    segment,
+                    offset,
+                    bytes,
+                } => Some(Position::new(*segment, offset + bytes.len() as u32)),
+                _ => None,
+            })
+        };
+        let taken = self.taken.back().map(|(end, _)| *end);
+        open.or_else(closed).or(taken).unwrap_or(self.written)
+    }
+
     /// The end of the records synced to disk.
     pub fn synced_end(&self) -> Position {
         self.synced

@@ -23,6 +23,7 @@ const SCRIPTS: &[(&str, &str)] = &[
     ("aggregated.js", include_str!("aggregated.js")),
     ("refused.js", include_str!("refused.js")),
     ("routing.js", include_str!("routing.js")),
+    ("pushes.js", include_str!("pushes.js")),
     ("graphs.js", include_str!("graphs.js")),
     ("target.js", include_str!("target.js")),
     ("discovery.js", include_str!("discovery.js")),

@@ -7,6 +7,7 @@ import {
 import { changes } from "./cardinality.js";
 import { incidentNotice } from "./cluster.js";
 import { graphs } from "./graphs.js";
+import { pushes } from "./pushes.js";
 import { refusedSeries } from "./refused.js";
 import { routing } from "./routing.js";
 import { reloadNotice } from "./status.js";
@@ -42,11 +43,11 @@ export function overview(main, refreshNow) {
   const moreDown = make("p");
   let now = 0;
   const [lastHour, changed, leftOut] = [graphs("self"), changes(refreshNow), refusedSeries()];
-  const routes = routing();
+  const [routes, pushed] = [routing(), pushes()];
   const scope = make("p", { class: "quiet", hidden: true }, "Figures and remote write of this "
     + "node; the tables of series and targets cover the whole ", make("a", { href: "cluster" }, "cluster"), ".");
   main.append(notices, scope, figures, lastHour, make("h2", {}, "Remote write"), endpoints, routes,
-    refusals, leftOut, make("h2", {}, "Series that changed most in the last hour"), changed,
+    pushed, refusals, leftOut, make("h2", {}, "Series that changed most in the last hour"), changed,
     make("h2", {}, "Targets that are down"), down, moreDown);
 
   async function refresh() {
@@ -54,7 +55,7 @@ export function overview(main, refreshNow) {
       ask("/api/v1/overview"),
       ask(`/api/v1/cluster/targets?state=down&scope=all&limit=${DOWN_SHOWN}`),
       ask("/api/v1/status/runtimeinfo"), ask("/api/v1/discovery"), ask("/api/v1/cluster/fitness"),
-      lastHour.refresh(), changed.refresh(), leftOut.refresh(), routes.refresh(),
+      lastHour.refresh(), changed.refresh(), leftOut.refresh(), routes.refresh(), pushed.refresh(),
     ]);
     scope.hidden = nodes.length <= 1;
     now = view.nowMs;

@@ -104,6 +104,20 @@ impl Custody {
         self.close_gate(all_targets(), Self::with_all_logs);
     }
 
+    /// Makes all new samples wait for the logs that have been adopted. Any of them may have what
+    /// was pushed to an earlier run, since pushed series have no owner that would hand them over.
+    pub fn follow_moved(&mut self, now: Now) {
+        self.now = now;
+        self.own().gates_for_all += 1;
+        self.close_gate(all_targets(), |this, then| {
+            let with_adopted = |this: &mut Self, mut logs: Logs| {
+                logs.retain(|source, _| source.log.is_some());
+                then(this, logs);
+            };
+            this.inherit_notices(|this| this.with_all_logs(with_adopted));
+        });
+    }
+
     /// Records that this node has kept the targets of its crashed run. Peers may be taking them
     /// over at this very moment, so its samples wait until they have heard of it.
     pub fn resumed(&mut self, now: Now) {

@@ -77,7 +77,7 @@ impl Filter {
         match Coverage::in_route(route, &self.identities) {
             Some(coverage) if coverage.is_empty() => None,
             Some(coverage) => Some(self.stated(coverage)),
-            None => self.present.as_mut(),
+            None => self.present.as_mut().filter(|_| !route.has(Route::PUSHED)),
         }
     }
 

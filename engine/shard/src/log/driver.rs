@@ -191,6 +191,12 @@ impl<D: Disk> Driver<D> {
         self.0.poll(now, idle)
     }
 
+    /// Starts the next write without waiting for more records.
+    #[doc(hidden)]
+    pub fn write_now(&self) {
+        self.0.writing.open();
+    }
+
     /// Whether disk work is due or running. If so, the shard must yield to its executor so that the
     /// work can proceed.
     pub fn is_busy(&self) -> bool {

@@ -4,6 +4,7 @@ use super::driver::{Driver, DriverOptions};
 use super::{SyncPolicy, prepare, restore};
 use crate::clock;
 use crate::executor::{self, Task};
+use ringscrape_wal::definition::Route;
 use ringscrape_wal::log::{LogOptions, ShardLog};
 use ringscrape_wal::scrape::Scrape;
 use std::cell::{RefCell, RefMut};
@@ -37,7 +38,9 @@ struct Restored {
 
 impl Restored {
     fn add(&self, scrape: Arc<Scrape>) {
-        self.scrapes.borrow_mut().insert(scrape.target.key, scrape);
+        if !scrape.route.has(Route::PUSHED) {
+            self.scrapes.borrow_mut().insert(scrape.target.key, scrape);
+        }
     }
 }
 

@@ -19,6 +19,7 @@ use ringscrape_model::routing::split_backlog;
 use ringscrape_shard::internal::{Mailbox, Shared};
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
+use std::sync::atomic::Ordering::Relaxed;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 use tokio::sync::{oneshot, watch};
@@ -271,6 +272,7 @@ impl Adopted {
             if let Some(log) = self.table().logs.get_mut(id) {
                 log.figures = figures;
             }
+            self.share_size(&self.table());
             if (self.custodian).with(|it, now| it.note_sending(id, has_backlog, bytes, now)) {
                 return Ok(true);
             } else if let Some(room) = self.room().await {
@@ -281,11 +283,17 @@ impl Adopted {
         Ok(false)
     }
 
+    fn share_size(&self, table: &Table) {
+        let bytes = table.logs.values().map(|log| log.figures.bytes).sum();
+        self.shared.adopted_bytes.store(bytes, Relaxed);
+    }
+
     async fn finish(&self, manifest: &Manifest, last: Option<LogFigures>) {
         let (node, log) = (&manifest.origin, &manifest.log);
         let samples: u64 = {
             let mut table = self.table();
             let polled = table.logs.remove(log).map(|log| log.figures);
+            self.share_size(&table);
             let figures = last.or(polled).unwrap_or_default();
             let samples = (figures.endpoints.iter().map(|one| one.stats.samples_sent)).sum();
             table.finished.add_closed(figures);

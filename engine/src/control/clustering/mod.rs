@@ -195,6 +195,12 @@ impl Clustering {
         self.serving.adopted.clone()
     }
 
+    /// See `Custody::follow_moved`. It applies to all that the shards are sent afterwards.
+    pub(super) async fn follow_moved(&self) {
+        self.serving.custodian.with(Custody::follow_moved);
+        self.serving.custodian.reach_shards(None).await;
+    }
+
     /// Whether the node stays, and no handover needs the present shards.
     pub(super) fn can_replace_shards(&self) -> bool {
         self.leaving.is_none() && !self.serving.custodian.with(|it, _| it.is_handing_over())

@@ -28,6 +28,7 @@ impl Reporter<'_> {
         self.write_process(&mut out);
         self.write_sources(&mut out);
         write_web(&mut out, &self.web.figures());
+        (self.web.pushes.iter()).for_each(|pushes| pushes.write_metrics(&mut out));
         self.folder.write_metrics(&mut out);
         write_jobs(&mut out, &self.jobs.figures());
         ringscrape_metrics::aggregation::write(&mut out, self.aggregation, clock::now_ms());

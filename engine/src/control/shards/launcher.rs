@@ -15,6 +15,8 @@ const FILES_PER_SHARD: u64 = 24;
 
 /// What shards get whatever their number is.
 pub(crate) struct Launcher {
+    /// The open files that senders may take.
+    pub(crate) for_pushes: u64,
     pub(crate) io: Io,
     pub(crate) cores: Vec<usize>,
     pub(crate) shared: Shared,
@@ -53,7 +55,7 @@ impl Launcher {
                 sync: options.sync,
                 retention_bytes_max: options.retention_bytes_max.div_ceil(shard_count as u64),
                 retention_age_ms_max: options.retention_age_ms_max,
-                connections_max: connections_max(shard_count),
+                connections_max: connections_max(shard_count, self.for_pushes),
                 standstill_ms: detection_ms / 2,
             };
             let first = first()
@@ -69,8 +71,8 @@ impl Launcher {
 
 /// How many connections may be open for each shard, after reserving descriptors for the log, the
 /// API, remote write and lookups of host names.
-fn connections_max(shard_count: usize) -> usize {
-    let reserved = FILES_PER_SHARD * shard_count as u64;
+fn connections_max(shard_count: usize, for_pushes: u64) -> usize {
+    let reserved = FILES_PER_SHARD * shard_count as u64 + for_pushes;
     let usable = files_for_shards(nofile_limits().0).saturating_sub(reserved) as usize;
     (usable / shard_count).max(1)
 }
@@ -83,7 +85,7 @@ mod tests {
     fn scrapes_leave_descriptors_for_lookups_and_the_log() {
         let (limit, _) = nofile_limits();
         let lookups = ringscrape_shard::internal::lookup_sockets_max(limit);
-        assert!(connections_max(1) as u64 + lookups + 192 <= limit);
+        assert!(connections_max(1, 0) as u64 + lookups + 192 <= limit);
         assert_eq!(
             [100, 1_024, 262_144].map(files_for_shards),
             [0, 768, 253_760]

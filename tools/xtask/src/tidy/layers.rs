@@ -27,11 +27,15 @@ const MAY_USE: &[(&str, &str)] = &[
     ("fetch", "model client exposition"),
     ("scrape", "base wal model exposition"),
     ("aggregation", "wal model config exposition"),
+    (
+        "push",
+        "wal model config assignment exposition aggregation wire",
+    ),
     ("remote-write", "base wal model client exposition wire"),
     (
         "shard",
         "wal cluster model runtime dns client config target assignment exposition fetch scrape \
-         aggregation remote-write",
+         aggregation push remote-write",
     ),
     (
         "custody",
@@ -43,7 +47,8 @@ const MAY_USE: &[(&str, &str)] = &[
     ("metrics", "wal model discovery remote-write shard"),
     (
         "api",
-        "wal cluster model runtime config target discovery shard server store service metrics",
+        "wal cluster model runtime config target discovery push shard server store service \
+         metrics",
     ),
     (
         "engine",
@@ -61,7 +66,8 @@ const MAY_USE: &[(&str, &str)] = &[
     ("tests", "wal cluster wire"),
     (
         "simulator",
-        "base wal cluster model config assignment aggregation remote-write shard custody load wire",
+        "base wal cluster model config assignment aggregation push remote-write shard custody \
+         load wire",
     ),
     ("xtask", ""),
 ];

@@ -18,6 +18,7 @@ const PURE: &[&str] = &[
     "engine/fetch/src/tls/",
     "engine/fetch/src/tunnel.rs",
     "engine/model/src/",
+    "engine/push/src/",
     "engine/remote_write/src/compress/",
     "engine/remote_write/src/encode/",
     "engine/remote_write/src/otlp/",

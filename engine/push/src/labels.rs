@@ -1,0 +1,90 @@
+//! Reads, checks and writes a series' labels in the wire form of remote write 1.0.
+
+use ringscrape_exposition::protobuf::{Fields, Malformed, field_len, put_bytes, put_varint};
+
+/// The most bytes of labels in one series.
+const SERIES_BYTES_MAX: usize = 1 << 20;
+/// How much of a series an error shows.
+const SHOWN_BYTES_MAX: usize = 300;
+
+pub(crate) type Label<'a> = (&'a [u8], &'a [u8]);
+
+#[inline]
+pub(crate) fn put(out: &mut Vec<u8>, (name, value): Label<'_>) {
+    out.push(0x0a);
+    put_varint(out, (field_len(name.len()) + field_len(value.len())) as u64);
+    put_bytes(out, 0x0a, name);
+    put_bytes(out, 0x12, value);
+}
+
+/// The labels of one series or exemplar, sorted, and without those whose value is empty.
+pub(crate) struct Labels<'a>(pub(crate) Vec<Label<'a>>);
+
+impl<'a> Labels<'a> {
+    /// Reads the labels of a message, and skips its other fields.
+    pub(crate) fn read(message: &'a [u8]) -> Result<Self, Malformed> {
+        let mut all = Vec::with_capacity(16);
+        for field in Fields::new(message) {
+            let (1, content) = field? else { continue };
+            let mut label = Label::default();
+            for field in Fields::new(content.bytes()?) {
+                match field? {
+                    (1, name) => label.0 = name.bytes()?,
+                    (2, value) => label.1 = value.bytes()?,
+                    _ => {}
+                }
+            }
+            // More labels than this are above the size limit anyway.
+            if !label.1.is_empty() && all.len() < SERIES_BYTES_MAX / 4 {
+                all.push(label);
+            }
+        }
+        all.sort_unstable();
+        Ok(Self(all))
+    }
+
+    /// The value of a label, which is empty if there is none.
+    pub(crate) fn get(&self, name: &str) -> &'a [u8] {
+        let found = self.0.iter().find(|label| label.0 == name.as_bytes());
+        found.map_or(&[], |label| label.1)
+    }
+
+    /// Why no receiver would take a series with these labels, which take `len` bytes.
+    pub(crate) fn problem(&self, len: usize) -> Option<&'static str> {
+        let is_text = |bytes: &[u8]| bytes.is_ascii() || str::from_utf8(bytes).is_ok();
+        if len > SERIES_BYTES_MAX {
+            Some("has more than 1 MiB of labels")
+        } else if self.get("__name__").is_empty() {
+            Some("has no metric name")
+        } else if self.0[0].0.is_empty() {
+            Some("has a label without a name")
+        } else if self.0.windows(2).any(|pair| pair[0].0 == pair[1].0) {
+            Some("has a label twice")
+        } else if !self
+            .0
+            .iter()
+            .all(|label| is_text(label.0) && is_text(label.1))
+        {
+            Some("has a label that is not UTF-8")
+        } else {
+            None
+        }
+    }
+
+    /// The beginning of the labels, on one line.
+    pub(crate) fn shown(&self) -> String {
+        let escaped = |bytes: &[u8]| {
+            text(&bytes[..bytes.len().min(SHOWN_BYTES_MAX)])
+                .escape_debug()
+                .to_string()
+        };
+        let pair = |label: &Label<'_>| format!("{}=\"{}\"", escaped(label.0), escaped(label.1));
+        let all = Vec::from_iter(self.0.iter().take(SHOWN_BYTES_MAX).map(pair)).join(", ");
+        format!("{{{}}}", &all[..all.floor_char_boundary(SHOWN_BYTES_MAX)])
+    }
+}
+
+/// Makes text of bytes that identify no series, so that invalid UTF-8 need not be refused.
+pub(crate) fn text(bytes: &[u8]) -> Box<str> {
+    String::from_utf8_lossy(bytes).into()
+}

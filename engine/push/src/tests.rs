@@ -1,0 +1,523 @@
+//! Pushes requests into a real log, whose writes each test completes or fails.
+
+use crate::labels::Labels;
+use crate::*;
+use proptest::collection::vec;
+use proptest::prelude::*;
+use ringscrape_config::Config;
+use ringscrape_wal::definition::{FamilyKind, Route};
+use ringscrape_wal::error::WriteFailure;
+use ringscrape_wal::log::{LogOptions, ShardLog, Write};
+use ringscrape_wal::scrape::{Position, STALE_NAN_BITS, Scrape};
+use ringscrape_wire::protobuf::{self, bytes, double, number, sample, series};
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+const NOW_MS: i64 = 1_800_000_000_000;
+const ROOM: usize = 1 << 30;
+
+fn relay(keys: &str, shards: usize) -> Relay {
+    let text = format!("remote_write: [{{url: 'http://r/', name: r, {keys}}}]");
+    let config = Config::parse("r.yml".as_ref(), &text, &|_| None).unwrap();
+    let mut relay = Relay::default();
+    relay.set_destination(&Destination::new(&config.remote_write, shards), NOW_MS);
+    relay
+}
+
+fn v1(raw: &[u8]) -> Push {
+    let body = snap::raw::Encoder::new().compress_vec(raw).unwrap();
+    Push {
+        body,
+        ..Push::default()
+    }
+}
+
+fn v2(symbols: &[&str], series: &[Vec<u8>]) -> Push {
+    let symbols = Vec::from_iter(symbols.iter().flat_map(|one| bytes(4, one)));
+    let form = Form::new(
+        "application/x-protobuf; proto=io.prometheus.write.v2.Request",
+        "",
+    )
+    .unwrap();
+    Push {
+        form,
+        ..v1(&[bytes(5, series.concat()), symbols].concat())
+    }
+}
+
+/// One sample for each of these series of one instance.
+fn many(numbers: impl Iterator<Item = usize>, at_ms: i64) -> Push {
+    let one = |n: usize| {
+        series(
+            &[("__name__", "x"), ("instance", "i"), ("n", &n.to_string())],
+            &[(0, at_ms)],
+        )
+    };
+    v1(&Vec::from_iter(numbers.flat_map(one)))
+}
+
+fn records(relay: &mut Relay, push: &Push) -> Vec<Arc<Scrape>> {
+    let parts = relay.take(push, ROOM, NOW_MS).unwrap().parts;
+    parts.into_values().flat_map(|part| part.records).collect()
+}
+
+fn samples(record: &Scrape) -> Vec<(String, u64, i64)> {
+    let names = record.layout.runs.iter().flat_map(|run| {
+        let block = run.block.labels.get();
+        (run.from..run.to).map(move |at| {
+            Labels::read(&block.bytes[block.entry(at).0])
+                .unwrap()
+                .shown()
+        })
+    });
+    let all = names
+        .zip(&record.values)
+        .zip(&record.sides.as_ref().unwrap().timestamps);
+    all.map(|((name, value), side)| (name, value.to_bits(), side.timestamp_ms))
+        .collect()
+}
+
+proptest! {
+    #[test]
+    fn each_series_keeps_its_samples_its_order_and_its_key_whatever_is_cached(
+        requests in vec((vec((0..2, 0..3, 0..3_usize, any::<u64>()), 0..40), 0..20_000_usize), 1..8)
+    ) {
+        let (relay, mut times) = (&mut relay("", 3), NOW_MS..);
+        let (mut pushed, mut logged) = (BTreeMap::<_, Vec<_>>::new(), BTreeMap::<_, Vec<_>>::new());
+        let mut keys = BTreeMap::new();
+        for (request, cache_bytes) in requests {
+            let mut raw = Vec::new();
+            for ((instance, name, turn, bits), at_ms) in request.into_iter().zip(&mut times) {
+                let (instance, name) = (format!("i{instance}"), format!("m{name}"));
+                let mut labels = [("__name__", &*name), ("instance", &instance), ("empty", "")];
+                labels.rotate_left(turn);
+                raw.extend(series(&labels, &[(bits, at_ms)]));
+                let shown = format!("{{__name__={name:?}, instance={instance:?}}}");
+                pushed.entry(shown).or_default().push((bits, at_ms));
+            }
+            fuzz::request(&raw);
+            for record in records(relay, &v1(&raw)) {
+                for (name, bits, at_ms) in samples(&record) {
+                    let key = record.target.key;
+                    prop_assert_eq!(*keys.entry(name.clone()).or_insert(key), key);
+                    logged.entry(name).or_default().push((bits, at_ms));
+                }
+            }
+            relay.sweep(NOW_MS);
+            relay.shrink_to(cache_bytes);
+        }
+        prop_assert_eq!(logged, pushed);
+    }
+}
+
+#[test]
+fn version_2_brings_start_times_histograms_exemplars_and_metadata() {
+    let symbols = ["", "__name__", "x_count", "help", "trace_id", "7"];
+    let fields = [number(1, 3), double(3, STALE_NAN_BITS)].concat();
+    let mut parts = vec![
+        bytes(1, [1, 2]),
+        bytes(3, [fields.clone(), number(15, 20), number(17, 5)].concat()),
+        sample(&(STALE_NAN_BITS, 10)),
+        bytes(4, [number(1, 4), number(1, 5), number(3, 19)].concat()),
+        bytes(5, [number(1, 3), number(3, 3)].concat()),
+        number(6, 2),
+    ];
+    let relay = &mut relay("", 1);
+    let all = records(relay, &v2(&symbols, &parts));
+    assert_eq!(
+        samples(&all[0]),
+        [("{__name__=\"x_count\"}".into(), STALE_NAN_BITS, 10)]
+    );
+    let [float, native] = [0, 1].map(|at| all[at].sides.as_deref().unwrap());
+    assert_eq!(
+        [float, native].map(|own| own.start_timestamps[0].timestamp_ms),
+        [2, 5]
+    );
+    assert_eq!(
+        (
+            &*native.histograms[0].bytes,
+            native.timestamps[0].timestamp_ms
+        ),
+        (&*fields, 20)
+    );
+    assert_eq!(
+        *native.exemplars[0].labels,
+        [("trace_id".into(), "7".into())]
+    );
+    let family = &all[0].layout.runs[0].block.families[0];
+    assert_eq!(
+        (&*family.name, &*family.help, family.kind),
+        ("x_count", "help", FamilyKind::Histogram)
+    );
+
+    (parts[1], parts[4]) = (Vec::new(), bytes(5, number(1, 5)));
+    records(relay, &v2(&symbols, &parts));
+    relay.sweep(NOW_MS);
+    let family = &records(relay, &v2(&symbols, &parts))[0].layout.runs[0]
+        .block
+        .families[0];
+    assert_eq!((&*family.name, family.kind), ("x", FamilyKind::Summary));
+}
+
+#[test]
+fn an_exemplar_finds_its_sample_in_this_request_or_the_next() {
+    let named = |name| [("__name__", name), ("instance", "i")];
+    let exemplar = |name| {
+        bytes(
+            1,
+            [
+                protobuf::labels(&named(name)),
+                bytes(3, protobuf::labels(&[("of", name)])),
+            ]
+            .concat(),
+        )
+    };
+    let [a, b, c] = ["a", "b", "c"].map(|name| series(&named(name), &[(0, 1)]));
+    let relay = &mut relay("", 1);
+    assert!(records(relay, &v1(&["c", "c", "never"].map(exemplar).concat())).is_empty());
+    let all = records(relay, &v1(&[a, b, c, exemplar("b")].concat()));
+    let exemplars = all[0].sides.iter().flat_map(|own| &own.exemplars);
+    assert_eq!(
+        Vec::from_iter(exemplars.map(|one| (one.index, &*one.labels[0].1))),
+        [(1, "b"), (2, "c")]
+    );
+    relay.sweep(NOW_MS + 600_000);
+    assert_eq!(relay.exemplars_dropped(), 1);
+}
+
+#[test]
+fn an_invalid_series_is_named_and_the_others_are_kept() {
+    let name = ("__name__", "x");
+    for (bad, says) in [
+        (
+            series(&[("a", "\n")], &[(0, 1)]),
+            "{a=\"\\n\"} has no metric name",
+        ),
+        (
+            series(&[name, ("a", "1"), ("a", "2")], &[(0, 1)]),
+            "a label twice",
+        ),
+        (series(&[name, ("", "1")], &[(0, 1)]), "without a name"),
+        (
+            series(&[name, ("a", &"b".repeat(1 << 20))], &[(0, 1)]),
+            "1 MiB",
+        ),
+        (
+            bytes(
+                1,
+                [
+                    protobuf::labels(&[name]),
+                    bytes(4, bytes(12, vec![0; 1 << 18])),
+                ]
+                .concat(),
+            ),
+            "256 KiB",
+        ),
+        (series(&[name], &[(0, NOW_MS * 1_000)]), "milliseconds"),
+    ] {
+        let push = v1(&[bad, series(&[name], &[(0, 2)])].concat());
+        let counts = relay("", 1).take(&push, ROOM, NOW_MS).unwrap().counts;
+        assert_eq!((counts.floats, counts.invalid), (1, 1));
+        assert!(
+            counts.problem.as_ref().unwrap().contains(says),
+            "{counts:?}"
+        );
+    }
+}
+
+#[test]
+fn a_request_that_cannot_be_taken_is_told_why() {
+    let raw = |body| Push {
+        body,
+        ..Push::default()
+    };
+    let zeros = vec![0; BODY_BYTES_MAX + 1];
+    let long = "x".repeat(1 << 20);
+    for (push, status, says) in [
+        (raw(b"up 1\n".to_vec()), 400, "snappy"),
+        (raw(vec![0xff, 0xff, 0xff, 0x7f]), 413, "32 MiB"),
+        (raw(zstd::bulk::compress(&zeros, 1).unwrap()), 413, "32 MiB"),
+        (raw(zstd::encode_all(&zeros[..], 1).unwrap()), 413, "32 MiB"),
+        (
+            v1(&bytes(1, bytes(2, []).repeat(1_000_001))),
+            413,
+            "a million",
+        ),
+        (v2(&["", &long], &[bytes(1, [1; 200])]), 413, "128 MiB"),
+        (
+            v1(&bytes(1, bytes(4, bytes(10, [0; 7])))),
+            400,
+            "series 1: malformed",
+        ),
+        (v1(&series(&[("a", &long)], &[(0, 1); 200])), 413, "128 MiB"),
+        (v2(&[""], &[bytes(1, [0, 9])]), 400, "symbol 9"),
+        (v2(&[""], &[bytes(1, [0])]), 400, "odd length"),
+        (raw(v2(&[""], &[]).body), 400, "other version"),
+    ] {
+        let refusal = relay("", 1).take(&push, ROOM, NOW_MS).unwrap_err();
+        assert!(
+            refusal.status() == status && refusal.to_string().contains(says),
+            "{says}: {refusal}"
+        );
+    }
+    let (relay, push) = (&mut relay("", 1), many(0..1_000, 1));
+    assert_eq!(
+        relay.take(&push, 100_000, NOW_MS).unwrap_err(),
+        Refusal::Memory
+    );
+    assert_eq!(records(relay, &push)[0].values.len(), 1_000);
+}
+
+#[test]
+fn tenants_share_no_series_and_none_is_taken_that_would_be_dropped() {
+    let relay = &mut relay("tenant: {label: team, max_tenants: 2}", 1);
+    let of = |tenant: &str| Push {
+        tenant: tenant.into(),
+        ..many(0..1, 1)
+    };
+    for tenant in ["a", "b", "a"] {
+        assert_eq!(
+            *records(relay, &of(tenant))[0].target.labels,
+            [("team".into(), tenant.into())]
+        );
+    }
+    let statuses =
+        ["", "a|b", "c"].map(|one| relay.take(&of(one), ROOM, NOW_MS).unwrap_err().status());
+    assert_eq!(statuses, [400, 400, 503]);
+}
+
+#[test]
+fn ever_new_series_neither_stay_nor_push_out_the_steady_ones() {
+    let (relay, steady) = (&mut relay("", 1), many(0..500, 1));
+    let layout = records(relay, &steady)[0].layout.id;
+    let block = records(relay, &steady)[0].layout.runs[0].block.id;
+    assert_eq!(records(relay, &steady)[0].layout.id, layout);
+    for round in 1..100 {
+        records(relay, &many(round * 1_000..(round + 1) * 1_000, 1));
+        relay.shrink_to(1 << 20);
+        assert!(relay.series() < 10_000);
+    }
+    for minute in 0..7 {
+        assert_eq!(records(relay, &steady)[0].layout.runs[0].block.id, block);
+        relay.sweep(NOW_MS + minute * 60_000);
+    }
+    assert_eq!(relay.series(), 500);
+}
+
+#[test]
+fn blocks_follow_a_sender_that_changes_its_number_of_queues() {
+    let relay = &mut relay("", 1);
+    let mut runs_with = |queues: usize| {
+        let of_queue = |first| records(relay, &many((first..200).step_by(queues), NOW_MS));
+        let runs = (0..queues)
+            .flat_map(of_queue)
+            .map(|one| one.layout.runs.len());
+        let runs: usize = runs.sum();
+        relay.sweep(NOW_MS);
+        runs
+    };
+    assert_eq!([1, 2, 2, 1, 1].map(&mut runs_with), [1, 200, 2, 200, 1]);
+}
+
+#[test]
+fn a_known_series_gives_the_same_samples_in_any_encoding() {
+    let name = protobuf::labels(&[("__name__", "x"), ("instance", "i")]);
+    let (first, zero) = (sample(&(7, NOW_MS)), bytes(2, number(2, NOW_MS + 1)));
+    let (relay, before) = (
+        &mut relay("", 1),
+        series(&[("__name__", "a"), ("instance", "i")], &[(0, 1)]),
+    );
+    for (fields, count) in [
+        (&[&name, &zero][..], 1),
+        (&[&name, &first, &zero], 2),
+        (&[&first, &name, &zero], 2),
+    ] {
+        let message = Vec::from_iter(fields.iter().flat_map(|one| one.to_vec()));
+        let push = v1(&[before.clone(), bytes(1, message)].concat());
+        for _ in 0..2 {
+            let all = Vec::from_iter(records(relay, &push).iter().flat_map(|one| samples(one)));
+            assert_eq!(
+                (all.len(), all[count].1, all[count].2),
+                (1 + count, 0, NOW_MS + 1)
+            );
+        }
+    }
+}
+
+#[test]
+fn no_record_mixes_the_clusters_or_replicas_of_ha_pairs() {
+    let of = |(cluster, replica)| {
+        series(
+            &[
+                ("__name__", "x"),
+                ("cluster", cluster),
+                ("__replica__", replica),
+            ],
+            &[(0, 1)],
+        )
+    };
+    let raw = [("a", "1"), ("a", "2"), ("b", "1"), ("a", ""), ("b", "")].map(of);
+    assert_eq!(records(&mut relay("", 1), &v1(&raw.concat())).len(), 4);
+}
+
+#[test]
+fn long_labels_are_appended_in_many_turns() {
+    let of = |n: usize| {
+        series(
+            &[("__name__", "x"), ("a", &"a".repeat(300_000 + n))],
+            &[(0, 1)],
+        )
+    };
+    let push = v1(&Vec::from_iter((0..20).flat_map(of)));
+    assert_eq!(Shard::new(LogOptions::default(), false).push(&push), 5);
+}
+
+#[test]
+fn only_samples_from_before_the_start_may_be_repetitions() {
+    let may_repeat = |at_ms| {
+        records(&mut relay("", 1), &many(0..1, at_ms))[0]
+            .route
+            .has(Route::MAY_REPEAT)
+    };
+    assert_eq!([NOW_MS - 1, NOW_MS + 1].map(may_repeat), [true, false]);
+}
+
+struct Shard {
+    relay: Relay,
+    appender: Appender<()>,
+    log: ShardLog,
+    answers: Vec<Result<(), Refusal>>,
+}
+
+impl Shard {
+    fn new(options: LogOptions, awaits_sync: bool) -> Self {
+        let mut log = ShardLog::new(options, 1);
+        log.adopt(Default::default());
+        log.cursors_mut()
+            .configure(["r"], Position::default(), NOW_MS);
+        Self {
+            relay: relay("", 1),
+            appender: Appender::new(awaits_sync),
+            log,
+            answers: Vec::new(),
+        }
+    }
+
+    /// Returns the number of turns that it takes.
+    fn push(&mut self, push: &Push) -> usize {
+        let parts = self.relay.take(push, ROOM, NOW_MS).unwrap().parts;
+        parts
+            .into_values()
+            .for_each(|part| self.appender.add(part, ()));
+        let mut turns = 0;
+        while self.appender.has_queued() {
+            (self.appender).advance(&mut self.log, (0, NOW_MS), |(), one| self.answers.push(one));
+            turns += 1;
+        }
+        turns
+    }
+
+    fn write(&mut self) -> &mut Self {
+        for write in self.log.take_writes(NOW_MS) {
+            if let Write::Bytes {
+                segment,
+                offset,
+                bytes,
+            } = write
+            {
+                self.log
+                    .written(Position::new(segment, offset + bytes.len() as u32));
+            }
+        }
+        self
+    }
+
+    fn answers(&mut self) -> Vec<Result<(), Refusal>> {
+        self.appender
+            .settle(&self.log, |(), one| self.answers.push(one));
+        std::mem::take(&mut self.answers)
+    }
+}
+
+#[test]
+fn a_push_is_answered_after_its_write_even_if_that_closes_the_segment() {
+    for (segment_bytes_max, awaits_sync) in
+        [(1, false), (1 << 20, false), (1, true), (1 << 20, true)]
+    {
+        let shard = &mut Shard::new(
+            LogOptions {
+                segment_bytes_max,
+                ..LogOptions::default()
+            },
+            awaits_sync,
+        );
+        assert_eq!(shard.push(&many(0..10_000, 1)), 3);
+        assert_eq!(shard.answers(), []);
+        if awaits_sync {
+            assert_eq!(shard.write().answers(), []);
+            shard.log.synced(shard.log.written_end());
+        }
+        assert_eq!(shard.write().answers(), [Ok(())]);
+    }
+}
+
+#[test]
+fn a_push_that_is_repeated_over_a_full_disk_is_logged_once() {
+    let (shard, push) = (
+        &mut Shard::new(LogOptions::default(), false),
+        many(0..10, 1),
+    );
+    shard.push(&push);
+    shard.log.write_failed(WriteFailure::NoSpace);
+    shard.push(&push);
+    assert_eq!(shard.answers(), [Err(Refusal::Disk), Err(Refusal::Disk)]);
+    shard.log.resume(NOW_MS);
+    shard.push(&push);
+    assert_eq!(shard.answers(), []);
+    assert_eq!(shard.write().answers(), [Ok(())]);
+    assert_eq!(shard.log.stats().samples, 10);
+}
+
+#[test]
+fn a_hung_disk_and_a_stop_refuse() {
+    let shard = &mut Shard::new(LogOptions::default(), false);
+    shard.push(&many(0..1, 1));
+    shard.log.set_stalled(true);
+    shard.push(&many(0..1, 2));
+    shard.appender.stop();
+    shard.push(&many(0..1, 3));
+    assert_eq!(
+        shard.answers(),
+        [Refusal::Disk, Refusal::Disk, Refusal::NotReady].map(Err)
+    );
+}
+
+#[test]
+fn pushes_leave_half_of_the_size_limit_and_go_on_once_the_backlog_is_sent() {
+    let retention_bytes_max = Some(100_000);
+    let shard = &mut Shard::new(
+        LogOptions {
+            retention_bytes_max,
+            ..LogOptions::default()
+        },
+        false,
+    );
+    (0..1_000).for_each(|at_ms| _ = shard.write().push(&many(0..100, at_ms)));
+    assert_eq!(shard.answers().last(), Some(&Err(Refusal::Retention)));
+    assert!((50_000..60_000).contains(&shard.log.stats().segment_bytes));
+    let end = shard.log.end();
+    shard.log.cursors_mut().advance("r", end, end);
+    shard.push(&many(0..100, 999));
+    assert_eq!(shard.write().answers(), [Ok(())]);
+}
+
+#[test]
+fn a_label_of_a_series_chooses_no_tenant() {
+    let relay = &mut relay("tenant: {label: instance, default: d}", 1);
+    let record = records(relay, &many(0..1, NOW_MS)).remove(0);
+    assert_eq!(*record.target.labels, []);
+    assert_eq!(
+        samples(&record)[0].0,
+        r#"{__name__="x", instance="i", n="0"}"#
+    );
+}
