@@ -41,6 +41,7 @@ pub(super) fn convert(
         jobs: Vec::new(),
         routes: monitors.routes.clone(),
     }));
+    add_pushes(components, &mut senders)?;
     let has_jobs = !senders.is_empty();
     let mut config = routing::assemble(components, senders);
     if let Some(monitors) = monitors {
@@ -97,7 +98,43 @@ fn monitors<'a>(components: &mut Components<'a>) -> Result<Option<Monitors<'a>>,
     Ok(merged)
 }
 
-/// The ways from a component that scrapes to remote write or OTLP. Reports all others.
+/// Pushed series cannot get the routing label, so they all take one way, which monitors take too.
+fn add_pushes<'a>(
+    components: &mut Components<'a>,
+    senders: &mut Vec<Sender<'a>>,
+) -> Result<(), String> {
+    let is_receiver = |block: &&Component| {
+        block.name == "prometheus.receive_http" && block.attribute("forward_to").is_some()
+    };
+    for block in components.all.iter().filter(is_receiver) {
+        let routes = routes(components, block)?;
+        let way = |(writer, chain): &Route<'a>| (writer.id.clone(), chain.clone());
+        match senders.iter().find(|sender| sender.mark.is_empty()) {
+            _ if routes.is_empty() => continue,
+            Some(other) if other.routes.iter().map(way).ne(routes.iter().map(way)) => {
+                let reason = "all pushes and monitors must be forwarded in the same way";
+                components.report.lost(&block.place, reason);
+                continue;
+            }
+            Some(_) => {}
+            None => senders.push(Sender {
+                mark: "",
+                jobs: Vec::new(),
+                routes,
+            }),
+        }
+        components
+            .report
+            .run_flag("--web.enable-remote-write-receiver");
+        components.report.note(
+            &block.place,
+            "its server is not converted: let its senders post to /api/v1/write at --web.listen-address",
+        );
+    }
+    Ok(())
+}
+
+/// The ways from a component that scrapes or receives to remote write or OTLP. Reports all others.
 fn routes<'a>(
     components: &mut Components<'a>,
     block: &'a Component,

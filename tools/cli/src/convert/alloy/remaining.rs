@@ -31,7 +31,7 @@ const PASSIVE: [&str; 8] = [
 /// Advice for the other components, by the beginning of their names.
 #[rustfmt::skip]
 const ADVICE: [(&str, &str); 5] = [
-    ("prometheus.receive_http", "pushed metrics are not supported"),
+    ("prometheus.receive_http", "`forward_to` is missing"),
     ("prometheus.write.queue", "write its endpoints as prometheus.remote_write, and convert again"),
     ("remotecfg", "pipelines from a server are not fetched: save them as files, and convert those"),
     ("foreach", "loops are not expanded: write the pipeline as a module, and use that"),

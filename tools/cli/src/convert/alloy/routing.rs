@@ -17,9 +17,9 @@ use std::collections::BTreeSet;
 /// A `prometheus.remote_write` or an exporter of OTLP, and what relabels on the way to it.
 pub(super) type Route<'a> = (&'a Component, Chain<'a>);
 
-/// One `prometheus.scrape` component, or all monitors.
+/// One `prometheus.scrape` component, or all monitors and pushes.
 pub(super) struct Sender<'a> {
-    /// The value of the routing label. The series of monitors have none.
+    /// The value of the routing label. The series of monitors and pushes have none.
     pub(super) mark: &'a str,
     pub(super) jobs: Vec<Mapping>,
     pub(super) routes: Vec<Route<'a>>,

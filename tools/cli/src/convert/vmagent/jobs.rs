@@ -48,9 +48,13 @@ const POLLED_KINDS: &str = "azure consul digitalocean dns docker dockerswarm ec2
     hetzner http kuma marathon nomad openstack ovhcloud puppetdb vultr";
 
 pub(super) fn convert(flags: &mut Flags, report: &mut Report) -> Result<Mapping, String> {
-    let path = flags.take("promscrape.config").ok_or(
-        "-promscrape.config is missing: without it vmagent only receives pushed metrics, which ringscrape does not support",
-    )?;
+    let Some(path) = flags.take("promscrape.config") else {
+        report.note(
+            "-promscrape.config",
+            "it is not given, so nothing is scraped",
+        );
+        return Ok(Mapping::default());
+    };
     let not_mapping = |what: &str| format!("{path}: {what} must be a mapping");
     let root = files::read(Path::new(&path), report)?;
     let mut file = Mapping::of(&root).ok_or_else(|| not_mapping("the file"))?;

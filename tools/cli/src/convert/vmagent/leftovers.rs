@@ -32,7 +32,7 @@ const WITHOUT_DISK: [&str; 2] = [
 #[rustfmt::skip]
 const ADVICE: &[(&str, &str)] = &[
     ("inmemoryQueues", "give the endpoint `fresh_first` with the receiver's out-of-order window"),
-    ("ListenAddr", "pushed metrics are not supported"),
+    ("ListenAddr", "metrics can be pushed only by remote write"),
     ("-httpAuth.", "configure users in --web.config.file"),
     ("AuthKey", "configure users in --web.config.file"),
     ("-tls", "configure certificates in --web.config.file"),
@@ -76,7 +76,7 @@ pub(super) fn report(flags: &Flags, report: &mut Report) {
         } else if is_in(OF_PUSHES) && !name.ends_with("ListenAddr") {
             report.note(
                 &flag,
-                "it is about pushed metrics, which ringscrape does not take",
+                "it is about pushed metrics, which ringscrape takes only by remote write at /api/v1/write",
             );
         } else if WITHOUT_DISK.contains(&name) {
             report.note(

@@ -1,9 +1,10 @@
-//! Keeps vmagent's port and reload, and turns the pushes of its own metrics into a job.
+//! Keeps vmagent's port, reload and receiver, and turns the pushes of its own metrics into a job.
 
 use super::flags::{Flags, duration, is_true};
 use super::variables;
 use crate::convert::report::Report;
 use crate::convert::tree::{Mapping, list, text};
+use ringscrape_config::yaml::Node;
 
 const ADDRESS_DEFAULT: &str = ":8429";
 
@@ -31,6 +32,7 @@ pub(super) fn convert(config: &mut Mapping, flags: &mut Flags, report: &mut Repo
     if may_reload && !addresses.is_empty() {
         report.run_flag("--web.enable-reload");
     }
+    convert_receiver(config, (is_guarded, !addresses.is_empty()), report);
     let prefix = flags.take("http.pathPrefix").unwrap_or_default();
     if !prefix.is_empty() {
         report.run_flag(&format!("--web.route-prefix={prefix}"));
@@ -44,6 +46,37 @@ pub(super) fn convert(config: &mut Mapping, flags: &mut Flags, report: &mut Repo
             "the job `pushmetrics` scrapes ringscrape, whose metrics have other names; they go to \
              `remote_write`, not to this URL",
         );
+    }
+}
+
+/// vmagent always takes pushes, and its flags do not tell whether anything pushes.
+fn convert_receiver(config: &Mapping, (is_guarded, listens): (bool, bool), report: &mut Report) {
+    let flag = "--web.enable-remote-write-receiver";
+    if listens && is_guarded {
+        let note = format!("if anything pushes, add {flag} once --web.config.file guards the port");
+        report.note("/api/v1/write", &note);
+    } else if listens {
+        report.run_flag(flag);
+        let is_shaped = |node: &Node| {
+            ["aggregation", "downsampling_interval"]
+                .iter()
+                .any(|key| node.child(key).is_some())
+        };
+        if config.list("remote_write").iter().any(is_shaped) {
+            report.note(
+                "/api/v1/write",
+                "pushed samples are not aggregated or deduplicated",
+            );
+        }
+        if config
+            .get("global")
+            .is_some_and(|own| own.child("external_labels").is_some())
+        {
+            report.note(
+                "/api/v1/write",
+                "pushed series get the `external_labels` too",
+            );
+        }
     }
 }
 
