@@ -148,6 +148,10 @@ web:
   enableBodies: false
   # Allows `ringscrape cluster forget`.
   enableForget: false
+  # Takes remote write at /api/v1/write. Keep each sender with one pod: NAME-0.NAME-cluster:9095.
+  enableRemoteWriteReceiver: false
+  # The header by which such a sender may choose its tenant, such as X-Scope-OrgID.
+  tenantHeader: ""
 
 # The API and the pages.
 service:

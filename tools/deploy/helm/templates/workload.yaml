@@ -121,6 +121,12 @@ spec:
             {{- if (.Values.web).enableBodies }}
             - --web.enable-bodies
             {{- end }}
+            {{- if (.Values.web).enableRemoteWriteReceiver }}
+            - --web.enable-remote-write-receiver
+            {{- with .Values.web.tenantHeader }}
+            - {{ print "--web.remote-write-receiver.tenant-header=" . | quote }}
+            {{- end }}
+            {{- end }}
             {{- if (.Values.web).enableForget }}
             - --web.enable-forget
             {{- end }}
