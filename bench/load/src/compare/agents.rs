@@ -103,6 +103,20 @@ impl Agent {
         Setting::ALL.map(with).into()
     }
 
+    /// This agent, set to take remote write instead of scraping.
+    pub(super) fn as_relay(&self) -> Agent {
+        let mut agent = self.clone();
+        agent.setting = Setting::Relay;
+        if self
+            .arguments
+            .iter()
+            .any(|word| word.starts_with("--config.file"))
+        {
+            (agent.arguments).push("--web.enable-remote-write-receiver".to_owned());
+        }
+        agent
+    }
+
     pub(super) fn program(&self) -> &Path {
         &self.program
     }

@@ -1,11 +1,12 @@
 //! Runs one scraping agent under one load, and measures its startup time and its resource use in
 //! each measurement window.
 
+use std::net::SocketAddr;
 use std::path::Path;
 use std::sync::{Arc, Barrier};
 use std::time::{Duration, Instant};
 
-use super::agents::Agent;
+use super::agents::{self, Agent};
 use super::figures::{ColdStart, Run, Window};
 use super::log_cpu;
 use super::machine::CoreTimes;
@@ -52,6 +53,8 @@ pub(super) struct Bench {
     /// The second receiver, if `Load::second_endpoint` is set.
     pub(super) second: Option<Sink>,
     pub(super) process: Process,
+    /// The process that scrapes for an agent that only relays.
+    sender: Option<Process>,
     started: Instant,
     targets: u64,
     /// With an aggregation rule, the samples of a scrape, since most never reach the receiver.
@@ -101,6 +104,7 @@ impl Bench {
         let second = load.second_endpoint.then(start_sink).transpose()?;
         let (config, scrape_config) = (dir.join("config.yml"), dir.join("scrape.yml"));
         let mut text = fleet::config(&fleet_args, bodies, &file_sd, None);
+        let jobs = (agent.setting == Setting::Relay).then(|| std::mem::take(&mut text));
         if agent.setting == Setting::Rules {
             text.push_str(company::RULES);
         }
@@ -127,7 +131,7 @@ impl Bench {
             &file_sd,
             None,
         );
-        fleet::write(&scrape_config, &as_text)?;
+        fleet::write(&scrape_config, if jobs.is_some() { "{}" } else { &as_text })?;
         let listen = process::free_address(0)?;
         let mut arguments = agent.arguments(&[
             ("{config}", config.display().to_string()),
@@ -156,6 +160,9 @@ impl Bench {
         let (log, started) = (dir.join("agent.log"), Instant::now());
         let process = Process::start(&agent.name, agent.program(), &arguments, log, load.core)?;
         Ok(Bench {
+            sender: jobs
+                .map(|jobs| start_sender(&jobs, listen, dir))
+                .transpose()?,
             fleet,
             sink,
             second,
@@ -200,6 +207,7 @@ impl Bench {
     /// Fails if the agent has exited or a signal was received.
     fn check(&mut self) -> Result<(), Error> {
         self.process.check()?;
+        self.sender.iter_mut().try_for_each(Process::check)?;
         if sys::signalled() {
             return Err(Error::Child("stopped by a signal".into()));
         }
@@ -245,6 +253,33 @@ impl Bench {
             stolen,
         })
     }
+}
+
+/// Starts a Prometheus agent that scrapes `jobs` and pushes to `relay`.
+fn start_sender(jobs: &str, relay: SocketAddr, dir: &Path) -> Result<Process, Error> {
+    let mut sender = agents::select(&["prometheus".to_owned()])?.remove(0);
+    sender.identify(&[])?;
+    // The sizes are the defaults since Prometheus 2.44. It would take minutes to settle on a
+    // number of queues, and on another one for each agent.
+    let queue = "queue_config: {max_samples_per_send: 2000, capacity: 10000, min_shards: 4, \
+                 max_shards: 4}";
+    let endpoint = format!("remote_write: [{{url: 'http://{relay}/api/v1/write', {queue}}}]\n");
+    let (config, data) = (dir.join("sender.yml"), dir.join("sender"));
+    fleet::write(&config, &format!("{jobs}{endpoint}"))?;
+    // Only a second round finds the folder.
+    let _ = std::fs::remove_dir_all(&data);
+    let arguments = sender.arguments(&[
+        ("{config}", config.display().to_string()),
+        ("{data_dir}", data.display().to_string()),
+        ("{listen}", process::free_address(0)?.to_string()),
+    ]);
+    Process::start(
+        "the sender",
+        sender.program(),
+        &arguments,
+        dir.join("sender.log"),
+        None,
+    )
 }
 
 /// Runs `agent` once under the load, in `dir`. Its warm-up begins when all agents that wait at

@@ -131,9 +131,14 @@ pub fn command(arguments: Arguments) -> Result<ExitCode, Error> {
             Choice::Replayed(replay) => real::plan(replay, name, &folders, &arguments)?,
             Choice::Aggregated(aggregation) => aggregation.plan(args),
             Choice::Company | Choice::Settings => real::company(name, args),
+            Choice::Push => Planned {
+                name,
+                ..Scenario::Wide.plan(args)
+            },
         };
         let mut agents = match choice {
             Choice::Settings => agents[0].with_each_setting(),
+            Choice::Push => agents.iter().map(Agent::as_relay).collect(),
             _ => agents.clone(),
         };
         agents.retain(|agent| planned.rule.is_none() || !agent.program().ends_with("prometheus"));

@@ -65,7 +65,7 @@ pub(super) enum Aggregation {
     Total,
 }
 
-/// How one run of `company-settings` differs from the defaults.
+/// How one run differs from the defaults.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) enum Setting {
     #[default]
@@ -74,6 +74,8 @@ pub(super) enum Setting {
     Rules,
     SecondVersion,
     Otlp,
+    /// That of the scenario `push`.
+    Relay,
 }
 
 impl Setting {
@@ -96,6 +98,8 @@ pub(super) enum Choice {
     Company,
     /// `Company` with each [`Setting`].
     Settings,
+    /// `Scenario::Wide`, which the agents get by remote write.
+    Push,
 }
 
 impl Choice {
@@ -109,10 +113,11 @@ impl Choice {
             .iter()
             .copied()
             .map(Self::Aggregated);
-        generated
-            .chain(replayed)
-            .chain(aggregated)
-            .chain([Self::Company, Self::Settings])
+        generated.chain(replayed).chain(aggregated).chain([
+            Self::Company,
+            Self::Settings,
+            Self::Push,
+        ])
     }
 
     /// The name on the command line, with its help.
@@ -128,6 +133,10 @@ impl Choice {
             Self::Settings => Some(PossibleValue::new("company-settings").help(
                 "Like `company`, for the first agent, which must be ringscrape: plain, with up to \
                  64 shards, with four rules, with remote write 2.0 and with OTLP",
+            )),
+            Self::Push => Some(PossibleValue::new("push").help(
+                "Like `1000x1000`, but a Prometheus agent from PATH scrapes the targets, and each \
+                 agent relays its remote write",
             )),
         };
         value.expect("BUG: a scenario has no command-line name")
