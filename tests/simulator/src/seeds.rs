@@ -29,6 +29,9 @@ pub(crate) struct Seeds {
     /// Simulate a week with 100 replaced nodes and an outage of 48 hours.
     #[arg(long, conflicts_with_all = ["shaped", "long"])]
     week: bool,
+    /// Let a sender push to each node, and check that all that was acknowledged arrives.
+    #[arg(long, conflicts_with_all = ["shaped", "long", "week"])]
+    pushed: bool,
     /// Run only the seeds whose faults have all these words, as in `Join,RestartAll`.
     #[arg(long, value_delimiter = ',', conflicts_with_all = ["long", "week"])]
     with: Vec<String>,
@@ -47,6 +50,8 @@ impl Seeds {
         });
         let run = if self.shaped {
             drill::run_shaped
+        } else if self.pushed {
+            drill::run_pushed
         } else if self.week {
             drill::run_week
         } else if self.long {

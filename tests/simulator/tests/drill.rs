@@ -143,6 +143,14 @@ fn results_equal_a_plain_computation_from_the_scraped_samples() {
     }
 }
 
+#[test]
+fn whatever_got_204_arrives() {
+    for seed in 1..=24 {
+        let outcome = drill::run_pushed(seed, false);
+        assert!(outcome.has_passed(), "{outcome}");
+    }
+}
+
 const LONG: [u64; 6] = [
     2,   // One tenant fails, while probes succeed.
     3,   // A node returns late, and a peer has been replaced meanwhile.

@@ -10,12 +10,13 @@ use crate::report::Report;
 use crate::run;
 
 /// The name and flags of each simulation described in `tests/simulator/README.md`.
-const RUNS: [(&str, &str); 7] = [
+const RUNS: [(&str, &str); 8] = [
     ("1,000 seeds of overlapping faults", "drill --seeds 1000"),
     (
         "1,000 seeds with aggregation",
         "drill --shaped --seeds 1000",
     ),
+    ("300 seeds with pushes", "drill --pushed --seeds 300"),
     ("100 seeds of long faults", "drill --long --seeds 100"),
     ("a week", "drill --week"),
     (

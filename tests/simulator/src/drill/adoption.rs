@@ -110,6 +110,7 @@ impl Drill {
             return Reply::Done;
         };
         own.records.clear();
+        own.pushes.clear();
         open_log::mark_sent(own).map_or(Reply::Failed, Reply::Positions)
     }
 }

@@ -69,6 +69,7 @@ impl Record {
 #[derive(Debug, Default)]
 pub(super) struct Books {
     pub(super) records: Vec<Record>,
+    pub(super) pushes: Vec<super::pushes::Attempt>,
     /// By instance.
     pub(super) accounts: Vec<Account>,
     /// By store.

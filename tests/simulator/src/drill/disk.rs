@@ -53,6 +53,8 @@ pub(super) struct Folder {
     pub(super) manifest: Manifest,
     /// For the judge: the records that this folder answers for.
     pub(super) records: Vec<RecordId>,
+    /// The same for `Books::pushes`.
+    pub(super) pushes: Vec<usize>,
 }
 
 impl Folder {

@@ -6,6 +6,7 @@
 //! - `setup`, `plan`, `long`, `play`: the configuration and the faults.
 //! - `targets`, `books`, `scrapes`, `receiver`: the targets, their scrapes, and where those go.
 //! - `shaping`, `pages`, `database`: the same for runs with aggregation and downsampling.
+//! - `pushes`: the senders of runs with pushes.
 //! - `node`, `job`, `shard`, `disk`, `open_log`: the parts of one node.
 //! - `gossip`, `control`, `health`, `handovers`, `custodian`, `adoption`, `posting`, `process`: how
 //!   the product's state machines get their inputs, and what becomes of their effects.
@@ -31,6 +32,7 @@ mod plan;
 mod play;
 mod posting;
 mod process;
+mod pushes;
 mod receiver;
 mod scrapes;
 mod setup;
@@ -98,6 +100,8 @@ struct Drill {
     forgets: Vec<(String, Ms)>,
     world: World,
     nodes: Vec<Node>,
+    /// One for each node, in a run with pushes.
+    pushers: Vec<pushes::Pusher>,
     flights: Vec<Flight>,
     /// One for each entry of `remote_write`.
     stores: Vec<Store>,
@@ -132,6 +136,14 @@ pub fn run_shaped(seed: u64, tells: bool) -> Outcome {
     let database = drill.database.insert(Database::default());
     database.has_window = drill.setup.entries[0].is_fresh_first;
     drill.found();
+    drill.play_all();
+    drill.judge(seed)
+}
+
+/// The same as `run`, with a sender that pushes to each node.
+pub fn run_pushed(seed: u64, tells: bool) -> Outcome {
+    let mut drill = Drill::new(seed, tells);
+    drill.pushers = vec![pushes::Pusher::NEW; drill.nodes.len()];
     drill.play_all();
     drill.judge(seed)
 }
@@ -185,6 +197,7 @@ impl Drill {
             restarting: None,
             kills: Vec::new(),
             forgets: Vec::new(),
+            pushers: Vec::new(),
             flights: Vec::new(),
             stores: setup.entries.iter().copied().map(Store::new).collect(),
             database: None,
@@ -255,6 +268,7 @@ impl Drill {
                 self.leave(id);
             }
         }
+        (0..self.pushers.len()).for_each(|id| self.push(id));
         self.carry_messages();
         self.carry_requests();
         if self.now_ms % SECOND == 0 {

@@ -96,6 +96,8 @@ pub(super) struct Node {
     pub(super) discover_ms: Ms,
     pub(super) jobs: [Job; JOBS],
     pub(super) shard: Shard,
+    /// Set once it takes pushes.
+    pub(super) relay: Option<Box<ringscrape_push::Relay>>,
 
     pub(super) endpoints: Vec<Arc<Endpoint>>,
     /// By the endpoints' identities.
@@ -147,6 +149,7 @@ impl Node {
             start_ms: None,
             spoke: None,
             phase: Phase::Off,
+            relay: None,
             paused_ms: None,
             started_ms: now_ms,
             is_rolled: restart.is_some(),

@@ -3,6 +3,7 @@
 
 use super::books::{Books, End, Record, RecordId};
 use super::disk::{Files, Folder, NOW_MS};
+use super::pushes::Answer;
 use super::scrapes::Scrapes;
 use super::setup::address_of;
 use super::shaping::{Aggregation, Instant};
@@ -12,6 +13,7 @@ use ringscrape_aggregation::{Input, Intake, Scraped, Settings, Takeovers, is_own
 use ringscrape_assignment::shard_of;
 use ringscrape_config::Endpoint;
 use ringscrape_custody::{Reply, ShardQuestion, ShardState};
+use ringscrape_push::{Appender, Destination, Push, Relay};
 use ringscrape_remote_write::Now;
 use ringscrape_remote_write::internal::Outgoing;
 use ringscrape_remote_write::post::PosterReply;
@@ -22,6 +24,7 @@ use ringscrape_shard::log::disk::Disk;
 use ringscrape_shard::log::driver::{Driver, DriverOptions};
 use ringscrape_shard::log::{SyncPolicy, shard_dir};
 use ringscrape_shard::{OldShardLog, ShardOptions};
+use ringscrape_wal::definition::Route;
 use ringscrape_wal::log::{LogOptions, ShardLog};
 use ringscrape_wal::recovery;
 use ringscrape_wal::scrape::{Position, Scrape};
@@ -58,6 +61,7 @@ struct Part {
     delivery: Delivery,
     intake: Intake,
     feed: Feed,
+    pushes: Appender<Answer>,
     outlets: Vec<Outlet>,
     posted: Vec<Posted>,
     /// When to give it its next turn.
@@ -267,6 +271,27 @@ impl OpenLog {
         part.due_ms.set(0);
     }
 
+    /// Passes a push to the shards, and returns where they will answer.
+    pub(super) fn push(
+        &mut self,
+        push: &Push,
+        relay: &mut Relay,
+        endpoints: &[Arc<Endpoint>],
+        now_ms: Ms,
+    ) -> Vec<Answer> {
+        relay.set_destination(&Destination::new(endpoints, self.parts.len()), now_ms);
+        let taken = relay
+            .take(push, usize::MAX, now_ms)
+            .expect("a valid push is refused");
+        let answers = taken.parts.into_iter().map(|(shard, records)| {
+            let (part, answer) = (&mut self.parts[shard], Answer::default());
+            part.pushes.add(records, answer.clone());
+            part.due_ms.set(0);
+            answer
+        });
+        answers.collect()
+    }
+
     /// Lets `tell` inform aggregation about the target `key`, if there are rules.
     pub(super) fn tell(&mut self, key: u64, tell: impl FnOnce(&mut Intake, &mut ShardLog)) {
         if self.aggregation.is_some() {
@@ -404,7 +429,10 @@ impl OpenLog {
 
     /// The targets' last scrapes that have been found in the files since the last call.
     pub(super) fn take_restored(&mut self) -> impl Iterator<Item = RecordId> {
-        let scrapes = self.restored.drain(..).filter(|scrape| !is_own(scrape));
+        let scrapes = self
+            .restored
+            .drain(..)
+            .filter(|scrape| !is_own(scrape) && !scrape.route.has(Route::PUSHED));
         scrapes.filter_map(|scrape| Some(*scrape.values.last()? as RecordId))
     }
 
@@ -544,6 +572,7 @@ impl Part {
         let delivery = Delivery::new(options, storage, run_start, reports, commons);
         let mut part = Self {
             intake: Intake::default(),
+            pushes: Appender::new(false),
             feed: Feed::new(&delivery),
             delivery,
             files: files.clone(),
@@ -569,11 +598,19 @@ impl Part {
     }
 
     fn turn(&mut self, now_ms: Ms) {
+        let answer = |to: Answer, result| _ = to.replace(Some(result));
+        while self.pushes.has_queued() {
+            (self.pushes).advance(&mut self.log.borrow_mut(), (0, now_ms), answer);
+            self.driver.write_now();
+        }
         let (now, mut due_ms) = (now(now_ms), self.deliver(now_ms));
         let mut write_at = self.driver.poll(self.files.now());
         if self.driver.is_busy() {
             self.drive();
             write_at = self.driver.poll(self.files.now());
+        }
+        if self.pushes.is_waiting() {
+            self.pushes.settle(&self.log.borrow(), answer);
         }
         if let Some(write_at) = write_at {
             let pause = write_at.saturating_duration_since(self.files.now());

@@ -223,6 +223,10 @@ impl Drill {
                     .map_or(id, |it| self.books.records[*it].node);
                 self.books.markers_lost.push((writer, self.now_ms));
             }
+            for attempt in &folder.pushes {
+                self.books.pushes[*attempt].is_destroyed |=
+                    was_killed || node.not_adopted.contains(&log);
+            }
             if was_killed {
                 self.books.destroy(folder.records, End::DiskLost);
             } else if node.not_adopted.contains(&log) {

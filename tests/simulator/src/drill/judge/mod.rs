@@ -4,6 +4,7 @@ mod excuses;
 mod freshness;
 mod markers;
 mod plain;
+mod pushes;
 mod results;
 mod samples;
 mod slots;
@@ -77,6 +78,10 @@ enum Rule {
     Thinned,
     /// It has left more than one without a cause.
     NotThinned,
+    /// A pushed sample got a 204, and is neither at the receiver nor on a lost disk.
+    PushLost,
+    /// A sender is still behind long after the last fault.
+    PushesRefused,
 }
 
 /// The result of one run.

@@ -71,7 +71,7 @@ impl Drill {
             {
                 watch.add(Rule::LossHidden, spot, None);
             }
-            refused += expired;
+            refused += expired + self.check_pushes(store, watch);
             if counted.lost > refused {
                 let limit = match counted.lost <= refused + unsaved {
                     true => Some(Limit::CursorUnwritten),
