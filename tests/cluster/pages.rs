@@ -53,13 +53,17 @@ fn pages_at_10_000_targets_do_not_stall_scraping() {
         return;
     };
     let testbed = Testbed::exclusive(SIZE, &Place::Loopback);
-    let mut nodes = testbed.nodes(&["a", "b", "c"], &[]);
+    let mut nodes = testbed.nodes(&["a", "b", "c"], &["--web.enable-remote-write-receiver"]);
     testbed.start(&mut nodes, 3);
     testbed.fleet.wait_rounds(1);
 
     let mut browser = Browser::start(&chromium, testbed.path());
     for (node, width) in nodes.iter().zip([1_000, 400]) {
+        let agent = [("User-Agent", "<b>sender</b>")];
+        node.send("POST", "/api/v1/write", &agent, "up 1")
+            .expect(400);
         browser.open(&format!("http://{}/", node.web), width);
+        browser.expect(&["Pushed samples", "<b>sender</b>", "not in snappy"]);
         click_through(&mut browser);
         let link = format!("http://{}/targets?search=node-001234", node.web);
         browser.open(&link, width);

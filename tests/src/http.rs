@@ -84,6 +84,17 @@ pub fn send(
     headers: &[(&str, &str)],
     body: &str,
 ) -> io::Result<Response> {
+    send_bytes(address, method, path, headers, body.as_bytes())
+}
+
+/// Like `send`, with any bytes as the body.
+pub fn send_bytes(
+    address: SocketAddr,
+    method: &str,
+    path: &str,
+    headers: &[(&str, &str)],
+    body: &[u8],
+) -> io::Result<Response> {
     let limit = Duration::from_secs(10);
     let mut stream = TcpStream::connect_timeout(&address, limit)?;
     stream.set_read_timeout(Some(limit))?;
@@ -95,8 +106,7 @@ pub fn send(
         head.push_str(&format!("{name}: {value}\r\n"));
     }
     head.push_str("\r\n");
-    head.push_str(body);
-    stream.write_all(head.as_bytes())?;
+    stream.write_all(&[head.as_bytes(), body].concat())?;
     let mut bytes = Vec::new();
     stream.read_to_end(&mut bytes)?;
     parse(&bytes).ok_or_else(|| io::Error::other("malformed or cut HTTP answer"))

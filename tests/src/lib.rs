@@ -32,4 +32,4 @@ pub mod process;
 pub mod prometheus;
 pub mod recorder;
 
-pub use ringscrape_wire::{server, wait, write_request, write_request_v2};
+pub use ringscrape_wire::{protobuf, server, wait, write_request, write_request_v2};

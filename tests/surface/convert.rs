@@ -97,6 +97,48 @@ fn assert_names(notes: &str, wanted: &[&str]) {
 }
 
 #[test]
+fn relays_of_vmagent_and_alloy_go_on_taking_pushes() {
+    let alloy = r#"
+        prometheus.receive_http "in" { forward_to = [prometheus.remote_write.pushed.receiver] }
+        prometheus.remote_write "pushed" { endpoint { url = "http://RECEIVER/alloy" } }
+        prometheus.remote_write "scraped" { endpoint { url = "http://RECEIVER/scraped" } }
+        prometheus.scrape "own" {
+            targets = [{"__address__" = "TARGET"}]
+            scrape_interval = "1s"
+            scrape_timeout = "1s"
+            forward_to = [prometheus.remote_write.scraped.receiver]
+        }"#;
+    let (setup, flag) = (
+        Setup::new("m_a 1\n", &[("a.alloy", alloy)]),
+        crate::push::FLAG,
+    );
+    let vmagent = "vmagent -remoteWrite.url=http://RECEIVER/vmagent";
+    let _relays = [vmagent, "alloy a.alloy"].map(|line| {
+        let (config, notes) = setup.convert(line, 0);
+        assert!(
+            notes
+                .lines()
+                .any(|it| it.contains("run with") && it.contains(flag)),
+            "{notes}"
+        );
+        let relay = crate::push::start(&config, &[]);
+        let raw = ringscrape_tests::protobuf::series(&[("__name__", "m_pushed")], &[(0, 1)]);
+        crate::push::push(relay.address, &[], &raw).expect(204);
+        relay
+    });
+    setup.expect("scraped", &["m_a job=prometheus.scrape.own"]);
+    setup.expect("vmagent", &["m_pushed"]);
+    setup.expect("alloy", &["m_pushed"]);
+    let (_, notes) = setup.convert(&format!("{vmagent} -httpAuth.username=ann"), 3);
+    assert!(
+        !notes
+            .lines()
+            .any(|it| it.contains("run with") && it.contains(flag)),
+        "{notes}"
+    );
+}
+
+#[test]
 fn sharding_and_rate_limits_of_vmagent_are_converted() {
     let jobs = "scrape_configs: [{job_name: j, scrape_interval: 1s, static_configs: \
                 [{targets: ['TARGET']}]}]";

@@ -168,6 +168,7 @@ fn the_openapi_file_has_every_route_and_describes_its_answers() {
     let gossip = format!("--cluster.listen-address={}", net::free_address());
     let flags = [
         "--config.enable-read-api",
+        "--web.enable-remote-write-receiver",
         "--cluster.enabled",
         "--cluster.node-name=node-1",
         &gossip,

@@ -16,9 +16,12 @@ const PLAIN: &str = "/ /-/healthy /-/ready /metrics /version /cardinality /clust
     /api/v1/targets /agent/api/v1/instances /agent/api/v1/targets /agent/api/v1/metrics/instances \
     /agent/api/v1/metrics/targets /agent/api/v1/logs/instances /agent/api/v1/logs/targets \
     /agent/api/v1/configs/kept /agent/api/v1/configs/kept/status /health /ready /federate \
-    /api/v1/features /api/v1/openapi.yaml /api/v1/status/walreplay /runbooks /web/runbooks.md";
+    /api/v1/features /api/v1/openapi.yaml /api/v1/status/walreplay /runbooks /web/runbooks.md \
+    /api/v1/pushes";
 /// Routes whose purpose is to stop a node's scrapes.
 const STOPPING: [&str; 2] = ["/-/quit", "/api/v1/cluster/drain"];
+/// `push/load.rs` has the costliest requests to this route, which are not text.
+const PUSH: &str = "/api/v1/write";
 
 pub(super) struct Request {
     method: &'static str,
@@ -167,7 +170,7 @@ fn every_route_has_its_costliest_request() {
     assert!(routes.len() > 50, "the routes have moved: {routes:?}");
     let requests = costliest();
     let paths = requests.iter().filter_map(|one| one.path.split('?').next());
-    for path in paths.chain(STOPPING) {
+    for path in paths.chain(STOPPING).chain([PUSH]) {
         routes.retain(|route| {
             let mut parts = route.split('/').zip(path.split('/'));
             route.split('/').count() != path.split('/').count()

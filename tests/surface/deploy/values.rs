@@ -70,6 +70,8 @@ fn each_value_takes_effect() {
         ("autoscaling: {enabled: true, maxReplicas: 7}", "maxReplicas: 7"),
         ("rbac: {secretNamespaces: [shop]}", r#"namespace: "shop""#),
         ("web: {enableBodies: true}", "--web.enable-bodies\n"),
+        ("web: {enableRemoteWriteReceiver: true}", "--web.enable-remote-write-receiver\n"),
+        ("web: {enableRemoteWriteReceiver: true, tenantHeader: T}", "receiver.tenant-header=T"),
         ("web: {enableForget: true}", "--web.enable-forget\n"),
         ("web: {configSecret: own}", r#"secretName: "own""#),
         ("{web: {configSecret: own}, serviceMonitor: {enabled: true}}", r#""port":"monitoring""#),

@@ -18,6 +18,7 @@ const TARGETS: &[&str] = &[
     "openmetrics",
     "protobuf",
     "converted",
+    "pushed",
     "http_response",
     "wal_directory",
     "wal_reader",
