@@ -823,7 +823,10 @@ fn pushed_and_scraped_tenants_take_no_places_from_each_other() {
         let own = route.endpoints.iter().map(|one| &**one);
         *route = Route::new([Route::PUSHED].into_iter().chain(own));
     }
-    (0..4).for_each(|target| world.scrape(target, false));
+    world.scrape(0, false);
+    (0..20).for_each(|_| world.pass(1_000, &|_| Some(503)));
+    world.crash();
+    (1..4).for_each(|target| world.scrape(target, false));
     for _ in 0..20 {
         world.pass(1_000, ACCEPTING);
     }

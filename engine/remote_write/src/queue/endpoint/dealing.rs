@@ -294,14 +294,15 @@ impl EndpointQueue {
 
     fn find_or_add(&mut self, entry: &Entry, now: Now) -> Result<usize, Unroutable> {
         let id = tenant_of(&self.settings().label, &entry.scrape.target);
+        let is_scraped = !entry.scrape.route.has(Route::PUSHED);
         if let Some(index) = self.find(id)? {
+            if is_scraped && let Some(seat) = &mut self.tenants[index].seat {
+                seat.note_scraped();
+            }
             return Ok(index);
         }
-        let is_pushed = entry.scrape.route.has(Route::PUSHED);
-        let seat = self
-            .dealer
-            .seats
-            .take(id, self.settings().count_max, is_pushed);
+        let count_max = is_scraped.then_some(self.settings().count_max);
+        let seat = self.dealer.seats.take(id, count_max);
         let seat = seat.ok_or(Unroutable::TooMany)?;
         let cursor = (self.dealer.head, self.options.highest_sent);
         Ok(self.add_tenant(Some(seat), cursor, now))

@@ -340,7 +340,7 @@ impl EndpointQueue {
             let id = own.name.strip_prefix(&prefix);
             let id = id.filter(|id| id.is_empty() || is_tenant_id(id));
             // A tenant with a backlog is not subject to the limit, which may have been lowered.
-            if let Some(seat) = id.and_then(|id| self.dealer.seats.take(id, u32::MAX, false)) {
+            if let Some(seat) = id.and_then(|id| self.dealer.seats.take(id, None)) {
                 let from = (own.low_water.max(cursor.0), own.highest_sent);
                 let index = self.add_tenant(Some(seat), from, now);
                 self.restore_streams(index, later_streams(&parts, &own.name), cursor.0, now);

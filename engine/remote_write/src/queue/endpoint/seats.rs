@@ -7,8 +7,8 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 #[derive(Debug, Default)]
 pub struct Seats {
     tenants: Mutex<AHashMap<Arc<str>, Claims>>,
-    /// Those that a push has brought. They have a limit of their own, before it is acknowledged.
-    pushed: Count,
+    /// Those with scraped samples. The others are limited before a push is acknowledged.
+    counted: Count,
     /// The queues that have requests in flight.
     pub(super) senders: Count,
     /// Their requests, and those among them that do not hang.
@@ -16,10 +16,10 @@ pub struct Seats {
     pub(super) prompt_requests: Count,
 }
 
-#[derive(Debug)]
+#[derive(Debug, Default)]
 struct Claims {
     shards: u32,
-    _pushed: Option<Count>,
+    counted: Option<Count>,
 }
 
 /// Counts its clones, so that what is dropped cannot stay counted.
@@ -37,40 +37,48 @@ impl Count {
 pub(super) struct Seat {
     seats: Arc<Seats>,
     pub(super) id: Arc<str>,
+    counts: bool,
 }
 
 impl Seats {
-    /// Returns `None` if the tenant is new and there are `count_max` others, unless it `is_pushed`.
-    pub(super) fn take(
-        self: &Arc<Self>,
-        id: &str,
-        count_max: u32,
-        is_pushed: bool,
-    ) -> Option<Seat> {
+    /// Returns `None` if the tenant is new and `count_max` others count. Without that limit, the
+    /// tenant does not count yet.
+    pub(super) fn take(self: &Arc<Self>, id: &str, count_max: Option<u32>) -> Option<Seat> {
         let mut all = self.lock();
         let id = match all.get_key_value(id) {
             Some((id, _)) => id.clone(),
-            None if !is_pushed && all.len() - self.pushed.get() >= count_max as usize => {
-                return None;
-            }
+            None if count_max.is_some_and(|max| self.count() >= max as usize) => return None,
             None => id.into(),
         };
-        let new = || Claims {
-            shards: 0,
-            _pushed: is_pushed.then(|| self.pushed.clone()),
-        };
-        all.entry(id.clone()).or_insert_with(new).shards += 1;
-        let seats = self.clone();
-        Some(Seat { seats, id })
+        let claims = all.entry(id.clone()).or_default();
+        claims.shards += 1;
+        if count_max.is_some() {
+            claims.counted.get_or_insert_with(|| self.counted.clone());
+        }
+        Some(Seat {
+            seats: self.clone(),
+            id,
+            counts: count_max.is_some(),
+        })
     }
 
     pub(super) fn count(&self) -> usize {
-        let all = self.lock();
-        all.len() - self.pushed.get()
+        self.counted.get()
     }
 
     fn lock(&self) -> MutexGuard<'_, AHashMap<Arc<str>, Claims>> {
         self.tenants.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+impl Seat {
+    /// Makes the tenant count, even if that passes the limit.
+    pub(super) fn note_scraped(&mut self) {
+        if !self.counts
+            && let Some(counting) = self.seats.take(&self.id, Some(u32::MAX))
+        {
+            *self = counting;
+        }
     }
 }
 

@@ -13,7 +13,7 @@ use std::sync::{Arc, Weak};
 pub(super) struct Tenant {
     /// The label's value, which is empty for the default tenant.
     pub(super) id: Arc<str>,
-    _seat: Option<Seat>,
+    pub(super) seat: Option<Seat>,
     /// In the order of their ranges, of which the last has no end. Only `fresh_first` makes more
     /// than one.
     pub(super) streams: Vec<Stream>,
@@ -46,7 +46,7 @@ impl Tenant {
     pub(super) fn new(seat: Option<Seat>, stream: Stream, now_ms: u64) -> Self {
         Self {
             id: (seat.as_ref()).map_or_else(Arc::default, |seat| seat.id.clone()),
-            _seat: seat,
+            seat,
             streams: vec![stream],
             order: Order::OldestFirst,
             measured_from: None,
