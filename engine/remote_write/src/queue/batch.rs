@@ -38,7 +38,8 @@ pub(crate) struct RecordSlice {
     pub(crate) samples: u32,
     /// Key of the record's target.
     pub(crate) target: u64,
-    /// See `Route::MAY_REPEAT`.
+    /// See `Route::PUSHED` and `Route::MAY_REPEAT`.
+    pub(crate) is_pushed: bool,
     pub(crate) may_repeat: bool,
 }
 

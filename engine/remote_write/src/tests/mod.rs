@@ -28,6 +28,7 @@ mod pace;
 mod partial;
 mod plain;
 mod post;
+mod pushed;
 mod queue;
 mod refusals;
 mod replicas;

@@ -235,10 +235,11 @@ impl OpenBatch {
         self.samples += added.samples;
         self.timestamp_ms_oldest = self.timestamp_ms_oldest.min(added.timestamp_ms);
         self.timestamp_ms_newest = self.timestamp_ms_newest.max(added.timestamp_ms_newest);
+        let is_pushed = added.route.has(Route::PUSHED);
         self.slices.push(RecordSlice {
             position: added.position,
             end: added.end,
-            timestamp_ms: match added.route.has(Route::PUSHED) {
+            timestamp_ms: match is_pushed {
                 true => added.timestamp_ms_newest.clamp(
                     added.timestamp_ms.saturating_sub(PUSHED_AGE_MS_MAX),
                     added.timestamp_ms,
@@ -249,6 +250,7 @@ impl OpenBatch {
             series: added.series,
             samples: added.samples,
             target: added.target_key,
+            is_pushed,
             may_repeat: added.route.has(Route::MAY_REPEAT),
         });
         if added.replica != Replica::None || !self.replicas.is_empty() {

@@ -326,8 +326,13 @@ impl Sender {
         now: Now,
     ) -> bool {
         let flow = &mut *self.flow;
-        let is_old =
-            |one: &Series| one.has_own_time() && flow.ages.is_old(one.timestamp_ms, result, now);
+        let is_old = |one: &Series| flow.ages.is_old(one.timestamp_ms, result, now);
+        // A pushed sample that goes ahead must take the older ones of its series along.
+        let has_pushed =
+            (all.iter()).any(|one| one.record.is_pushed && one.has_own_time() && is_old(one));
+        let is_old = |one: &Series| {
+            (one.has_own_time() || has_pushed && one.record.is_pushed) && is_old(one)
+        };
         let is_past = |one: &Series| one.timestamp_ms <= now.unix_ms + AHEAD_MS;
         if let Some(are_older) = dividing(all, is_old).or_else(|| dividing(all, is_past)) {
             return self.split_first(sequence, &are_older);

@@ -67,17 +67,20 @@ impl Sender {
         if is_too_old(result) && payload.list().iter().any(is_old) {
             return self.refused(sequence, Cause::OutOfOrder, result, now);
         }
-        let is_from_earlier_run = |slice: &RecordSlice| self.flow.sent.may_be_resent(slice);
+        // A whole sender can be out of order, so its series must not speak for a request.
+        let is_tested_alone = |slice: &RecordSlice| {
+            self.flow.sent.may_be_resent(slice) || slice.is_pushed && payload.may_have_arrived
+        };
         if payload.may_have_arrived
             && !is_too_old(result)
-            && !payload.slices.iter().any(is_from_earlier_run)
+            && !payload.slices.iter().any(is_tested_alone)
             && let Some(series) = first_choice(&superseded_series(payload))
         {
             return self.send_test(sequence, series, Scope::Request, None);
         }
         let later = batch.latest_sent_behind();
         let may_be_stored = |slice: &&RecordSlice| {
-            is_from_earlier_run(slice)
+            is_tested_alone(slice)
                 || payload.may_be_superseded && !is_too_old(result)
                 || payload.may_have_arrived && later.get(&slice.target) > Some(&slice.position)
         };
@@ -338,12 +341,13 @@ fn first_choice(candidates: &[Candidate]) -> Option<Candidate> {
 
 fn all_series(payload: &Payload) -> Vec<Candidate> {
     let (mut all, mut follows_up) = (Vec::<Candidate>::new(), false);
+    let is_scraped = !payload.slices.iter().any(|one| one.is_pushed);
     payload.each_labels(|target, labels| {
         // This tells a scrape's own `up` from a federated one.
         if let Some(last) = all.last_mut() {
             last.is_up = follows_up && has_label(labels, NAME_AFTER_UP);
         }
-        follows_up = has_label(labels, NAME_UP);
+        follows_up = is_scraped && has_label(labels, NAME_UP);
         all.push(Candidate {
             index: all.len() as u32,
             target,

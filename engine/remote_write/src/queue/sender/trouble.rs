@@ -314,7 +314,7 @@ impl Sender {
             && is_forbidden
             && has_passed
             && flow.progress_ms > retry.failed_ms
-            && now.unix_ms - first.timestamp_ms >= FORBIDDEN_MS
+            && now.unix_ms - first.logged_ms >= FORBIDDEN_MS
         {
             return self.give_up(sequence, Cause::Refused, result, now);
         }

@@ -499,7 +499,7 @@ impl Window {
             );
             let own = self.get_mut(sequence);
             own.payloads.extend(payloads);
-            own.timestamp_ms_newest = newest_ms;
+            own.timestamp_ms_newest = own.timestamp_ms_newest.max(newest_ms);
             self.finish(later);
         }
     }
