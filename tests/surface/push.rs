@@ -462,6 +462,27 @@ fn small_pushes_are_sent_on_together() {
     assert_eq!(recorder.count("w", |one| one.name() == "x"), 50);
 }
 
+#[test]
+fn pushes_follow_a_reload_at_once() {
+    let recorder = Recorder::start();
+    let config = |(name, path): (&str, &str)| {
+        let url = recorder.url(path);
+        let queue = "queue_config: {batch_send_deadline: 10ms}";
+        format!(
+            "remote_write: [{{name: {name}, url: '{url}', headers: {{X-Scope-OrgID: {path}}}, {queue}}}]"
+        )
+    };
+    let relay = start("{}", &[]);
+    // The second keeps the name, but has another tenant and so another backlog.
+    for endpoint in [("one", "a"), ("one", "b"), ("two", "c")] {
+        relay.reload(&config(endpoint)).expect(200);
+        push(relay.address, &[], &round(now_ms())).expect(204);
+        wait::until_true("the push arrives", LIMIT, || {
+            recorder.count(endpoint.1, |one| one.name() == "x") == 150
+        });
+    }
+}
+
 /// Three samples of each of 50 series.
 fn round(at_ms: i64) -> Vec<u8> {
     let of = |n: u32| {

@@ -79,6 +79,10 @@ impl Pushing {
         self.opened = Some((endpoints.to_vec(), shards.len()));
     }
 
+    pub(super) fn is_open(&self) -> bool {
+        self.opened.is_some()
+    }
+
     pub(super) fn stop(&mut self) {
         self.is_stopped = true;
         self.pushes.receiver.close();

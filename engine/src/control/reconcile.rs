@@ -169,6 +169,12 @@ impl Control {
             adopted.set_endpoints(self.endpoints.in_force());
         }
         self.shards.link(links).await;
+        // The jobs may take seconds, in which no push should go to an endpoint that is gone.
+        if let Some(pushing) = self.pushing.as_mut().filter(|own| own.is_open()) {
+            pushing
+                .reconcile(&config.remote_write, &self.shards, None)
+                .await;
+        }
         self.routes.link(&desired.routes);
         self.discovery.apply(&desired.scrape_configs);
         let targets_max = self.sources.targets_max();
