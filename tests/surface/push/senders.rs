@@ -30,7 +30,7 @@ fn sender(
     };
     let Some(mut command) = std::env::var_os(variable).map(Command::new) else {
         debian::skip(&format!(
-            "{variable} is not set; `cargo xtask test` sets it"
+            "{variable} is not set; `cargo xtask test --deep` sets it"
         ));
         return None;
     };
@@ -82,6 +82,7 @@ fn content(store: &Prometheus, until_s: i64) -> [Value; 2] {
 }
 
 #[test]
+#[ignore = "needs a recent Prometheus and vmagent"]
 fn an_outage_with_two_kills_and_a_full_disk_loses_nothing() {
     let (dir, stores) = (
         temp_dir(),
