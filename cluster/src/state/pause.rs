@@ -16,9 +16,16 @@ pub(super) struct Pause {
     /// Whether the peers may lack this node's entry. One that learns from it that the silent node
     /// has had targets declares it dead only then, which its first answer does not show.
     needs_second_answer: bool,
+    /// Until this time, a node that had no targets may lack the news from its pause; monotonic.
+    uninformed_until_ms: u64,
 }
 
 impl Pause {
+    /// Whether others may have joined during a pause, unknown to this node.
+    pub(super) fn may_hide_peers(&self, now: Now) -> bool {
+        now.monotonic_ms < self.uninformed_until_ms
+    }
+
     /// Whether this node, having been paused, has been waiting for a peer's answer for at least
     /// `least_ms`.
     pub(super) fn has_waited(&self, least_ms: u64, now: Now) -> bool {
@@ -56,6 +63,8 @@ impl State {
             self.events.push(Event::StoodStill { late_ms });
             self.pause.woke_ms = Some(now.monotonic_ms);
             self.pause.needs_second_answer = !self.is_entry_confirmed();
+        } else {
+            self.pause.uninformed_until_ms = now.monotonic_ms.saturating_add(self.own.detection_ms);
         }
     }
 

@@ -326,9 +326,10 @@ impl State {
         self.plan.wanted_ms = None;
         let proposed_ms = now.unix_ms;
         let others = self.others(now).count();
+        let is_alone = others == 0 && !self.pause.may_hide_peers(now);
         // A change that needs no other member's confirmation is agreed at once, unless this node
         // has lost the quorum: then it must not act as if it were the only member.
-        if others == 0 && !self.quorum.is_isolated() && !self.may_have_rival(now) {
+        if is_alone && !self.quorum.is_isolated() && !self.may_have_rival(now) {
             let from_ms = stage.from_ms;
             let next = Planned {
                 stage,

@@ -145,7 +145,8 @@ fn results_equal_a_plain_computation_from_the_scraped_samples() {
 
 #[test]
 fn whatever_got_204_arrives() {
-    for seed in 1..=24 {
+    // In the last one, peers join while a founder without targets is paused.
+    for seed in (1..=24).chain([264036077]) {
         let outcome = drill::run_pushed(seed, false);
         assert!(outcome.has_passed(), "{outcome}");
     }
