@@ -188,6 +188,14 @@ groups:
       summary: "{{ $labels.url }} refuses samples ({{ $labels.cause }})."
       description: "They are not sent again. The overview page shows the series and the answer."
       runbook_url: http://127.0.0.1:9095/runbooks#samples-are-refused
+  - alert: RingscrapePushesRefused
+    expr: increase(ringscrape_push_requests_total{result!="written"}[5m]) > 0
+    for: 10m
+    labels: {severity: warning}
+    annotations:
+      summary: "The node keeps refusing pushed samples ({{ $labels.result }})."
+      description: "The overview page shows the senders and the answers."
+      runbook_url: http://127.0.0.1:9095/runbooks#pushes-are-refused
   - alert: RingscrapeLogNearCap
     expr: ringscrape_wal_cap_ratio > 0.8
     for: 5m

@@ -33,6 +33,9 @@ tests:
   - {series: 'ringscrape_cluster_recent_crashes', values: 1x30 3x30}
   - {series: 'ringscrape_cluster_drifted_jobs', values: 0x30 1x30}
   - {series: 'ringscrape_cluster_clock_skew_seconds', values: 0.1x30 -2x30}
+  - {series: 'ringscrape_push_requests_total{result="written"}', values: 0+100x60}
+  - {series: 'ringscrape_push_requests_total{result="not_ready"}', values: 0x53 9x6}
+  - {series: 'ringscrape_push_requests_total{result="disk"}', values: 0x30 5+5x30}
   - {series: 'ringscrape_config_store_up', values: 1x30 0x30}
   - {series: 'ringscrape_aggregation_lag_seconds', values: 10x30 60+60x30}
   - {series: 'prometheus_config_last_reload_successful', values: 1x10 0x2 1x16 0x30}
@@ -71,6 +74,7 @@ tests:
     - {labels: '{alertname="RingscrapeNodeCrashing"}', value: 1}
     - {labels: '{alertname="RingscrapeConfigurationsDiffer"}', value: 1}
     - {labels: '{alertname="RingscrapeClockSkew"}', value: 1}
+    - {labels: '{alertname="RingscrapePushesRefused"}', value: 1}
     - {labels: '{alertname="RingscrapeStoreDown"}', value: 1}
     - {labels: '{alertname="RingscrapeAggregationLate"}', value: 1}
 - interval: 1m
