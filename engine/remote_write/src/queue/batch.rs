@@ -28,6 +28,8 @@ pub(crate) struct RecordSlice {
     /// The record's position in the log.
     pub(crate) position: Position,
     pub(crate) end: Position,
+    /// See `Rounds::of`.
+    pub(crate) round: Position,
     /// The time of the scrape, or of the newest pushed sample. Receivers go by this.
     pub(crate) timestamp_ms: i64,
     /// The time of the record, which for a push is that of its arrival. Lag goes by this.
@@ -64,7 +66,7 @@ impl Series {
     }
 }
 
-/// The log positions of one target's first and last record in a batch.
+/// The rounds of one target's first and last record in a batch.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Span {
     pub(crate) first: Position,
@@ -73,8 +75,8 @@ pub(crate) struct Span {
 
 impl Span {
     /// Whether two requests that hold these ranges of one target's log records may be in flight at
-    /// once. That is safe only if both hold parts of the same single record, because different
-    /// parts of a record share no series.
+    /// once. That is safe only if both hold parts of the same single round, because different
+    /// parts of a round share no series.
     pub(crate) fn may_overlap(self, other: Self) -> bool {
         self.first == self.last && self == other
     }
@@ -474,10 +476,10 @@ impl Payload {
             .unwrap_or(0)
     }
 
-    /// Whether it has a later record of some target than `other` has.
+    /// Whether it has a later round of some target than `other` has.
     pub(crate) fn overtakes(&self, other: &Self) -> bool {
-        let latest = AHashMap::from_iter(self.slices.iter().map(|one| (one.target, one.position)));
-        (other.slices.iter()).any(|one| latest.get(&one.target) > Some(&one.position))
+        let latest = AHashMap::from_iter(self.slices.iter().map(|one| (one.target, one.round)));
+        (other.slices.iter()).any(|one| latest.get(&one.target) > Some(&one.round))
     }
 
     /// Whether the payload has several records of one target.

@@ -22,6 +22,7 @@
 //! targets is in flight.
 //!
 //! A record that is too large for one batch is cut into slices, which may be in flight together.
+//! So may the pushed records in one of their target's `rounds`.
 
 pub(crate) mod batch;
 mod batcher;
@@ -44,6 +45,7 @@ pub(crate) mod receivers;
 mod replicas;
 mod resume;
 pub(crate) mod retry;
+mod rounds;
 mod routing_reports;
 mod sender;
 mod shard_queue;

@@ -4,6 +4,7 @@ use super::Now;
 use super::fences::Gate;
 use super::lanes::Section;
 use super::reader::Filled;
+use super::rounds::Rounds;
 use super::stream::Pipeline;
 use crate::encode::positions;
 use crate::read::source::{LogSource, Next};
@@ -11,6 +12,8 @@ use ringscrape_wal::definition::Target;
 
 /// The most records that one poll looks at.
 const READS_MAX: u32 = 1_024;
+/// The most batches that one poll makes of a round of pushed records, to be in flight together.
+const BATCHES_OF_ROUND_MAX: u32 = 8;
 
 impl Pipeline {
     /// Makes one batch of the records in `section`, where the head has finished with everything.
@@ -46,6 +49,7 @@ impl Pipeline {
                 && is_own(target)
         };
         let (mut records, mut samples, mut filled) = (Vec::new(), 0, Filled::More);
+        let mut rounds = Rounds::default();
         for _ in 0..READS_MAX {
             if let Some(other) = section
                 .outline(None, at)
@@ -61,11 +65,18 @@ impl Pipeline {
                 }
                 Next::Record(entry) => {
                     samples += positions(&entry.scrape);
-                    if samples > samples_max && !records.is_empty() {
+                    let round = rounds.of(&entry, &mut batcher.hashes);
+                    let is_one_round = records.iter().all(|(_, own)| *own == round);
+                    let batches = if is_one_round {
+                        BATCHES_OF_ROUND_MAX
+                    } else {
+                        1
+                    };
+                    if samples > samples_max.saturating_mul(batches) && !records.is_empty() {
                         break;
                     }
                     at = entry.end;
-                    records.push(entry);
+                    records.push((entry, round));
                 }
                 Next::End => break,
                 Next::Pending => {

@@ -1,5 +1,6 @@
 //! A simulated log for the queue's tests, and a helper that writes a real log to in-memory files.
 
+use super::pushed::parts_of;
 use crate::read::source::{LogSource, Next};
 use ringscrape_wal::log::{ShardLog, Write};
 use ringscrape_wal::outline::Outline;
@@ -16,6 +17,8 @@ pub(super) struct Log {
     pub(super) segment: u64,
     /// Every nth read returns `Pending`, where n is this number. 0 disables that.
     pub(super) pending_every: u64,
+    /// Whether each scrape is divided among several records, as if it were pushed.
+    pub(super) is_pushed: bool,
     asked: u64,
     /// The segment whose records have been written again, at the same offsets of the next.
     rewritten: Option<u64>,
@@ -49,6 +52,13 @@ impl Log {
     }
 
     pub(super) fn append(&mut self, scrape: Scrape) {
+        match self.is_pushed {
+            true => parts_of(&scrape, self.entries.len()).for_each(|part| self.append_one(part)),
+            false => self.append_one(scrape),
+        }
+    }
+
+    fn append_one(&mut self, scrape: Scrape) {
         let position = self.end();
         let end = Position::new(position.segment, position.offset + 100);
         self.entries.push(Entry {

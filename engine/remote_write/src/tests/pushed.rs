@@ -1,13 +1,41 @@
-//! Checks that pushed samples which are old or out of order take no others along.
+//! Checks that pushed samples go in concurrent requests, and that bad ones take no others along.
 
-use super::bench::{Bench, name, source, status};
-use super::decode::TimeSeries;
-use super::model::endpoint;
+use super::bench::{Bench, name, small, source, status};
+use super::decode::{TimeSeries, decode_body};
+use super::model::{endpoint, layout};
+use super::simulation::Receiver;
 use crate::SendResult;
-use ringscrape_wal::definition::Route;
-use ringscrape_wal::scrape::SideTimestamp;
+use ringscrape_wal::definition::{Route, Run};
+use ringscrape_wal::scrape::{OptionalColumns, Scrape, SideTimestamp};
 use std::cell::RefCell;
 use std::collections::BTreeMap;
+
+/// Divides a scrape of one block as a sender does, at places that change with `turn`.
+pub(super) fn parts_of(scrape: &Scrape, turn: usize) -> impl Iterator<Item = Scrape> {
+    let len = scrape.layout.len;
+    let step = len.div_ceil(4 + turn as u32 % 5) + turn as u32 % 2;
+    (0..len).step_by(step as usize).map(move |from| {
+        let (block, to) = (scrape.layout.runs[0].block.clone(), len.min(from + step));
+        let side = |at| {
+            let mut all = scrape.sides.iter().flat_map(|sides| &sides.timestamps);
+            let own = all.find(|side| side.index == at);
+            SideTimestamp {
+                index: at - from,
+                timestamp_ms: own.map_or(scrape.timestamp_ms, |side| side.timestamp_ms),
+            }
+        };
+        Scrape {
+            route: Route::new([Route::PUSHED, &scrape.route.endpoints[0]]),
+            layout: layout(&[Run { block, from, to }]),
+            values: scrape.values[from as usize..to as usize].into(),
+            sides: Some(Box::new(OptionalColumns {
+                timestamps: (from..to).map(side).collect(),
+                ..OptionalColumns::default()
+            })),
+            ..scrape.clone()
+        }
+    })
+}
 
 /// Logs a push with one series for each of these ages.
 fn push(bench: &mut Bench, target: u64, ages_ms: &[i64]) {
@@ -65,5 +93,47 @@ fn an_invalid_series_reorders_no_other_in_the_backlog_of_a_sender() {
     for name in ["m0", "m1"] {
         let own = &stored.borrow()[name];
         assert!(own.len() == 20 && own.is_sorted(), "{name}: {own:?}");
+    }
+}
+
+#[test]
+fn requests_of_one_sender_are_concurrent_until_a_series_comes_again() {
+    let mut bench = Bench::new(small());
+    bench.log.is_pushed = true;
+    // The second scrape has the same series in another block.
+    (0..2).for_each(|_| bench.scrape(&source(0, 80)));
+    let requests = bench.poll();
+    assert_eq!(requests.len(), 8);
+    for request in requests.iter().rev() {
+        assert!(bench.after_ms(10).is_empty());
+        bench.answer(request, &status(204, ""));
+    }
+    assert!(bench.poll().len() >= 7);
+}
+
+#[test]
+fn a_series_that_keeps_failing_waits_alone_and_nothing_is_sent_twice() {
+    // With few series, the failing one has a record to itself.
+    for series in [4, 80] {
+        let (mut bench, source) = (Bench::new(small()), source(0, series as usize));
+        let mut receiver = Receiver {
+            series_max: usize::MAX,
+            ..Receiver::default()
+        };
+        bench.log.is_pushed = true;
+        for (fails, sent) in [(true, 10 * (series - 1)), (false, 20 * series)] {
+            for _ in 0..10 {
+                bench.scrape(&source);
+                bench.run_for(15_000, |request| {
+                    let all = decode_body(&request.body).series;
+                    match fails && all.iter().any(|one| name(one) == "m0") {
+                        true => status(500, ""),
+                        false => status(receiver.take(request.form, &all).0, ""),
+                    }
+                });
+            }
+            assert_eq!(bench.sent_and_failed(), (sent, 0));
+        }
+        assert!(bench.is_done());
     }
 }

@@ -234,7 +234,7 @@ impl World {
     }
 
     /// Checks that two requests in flight contain the same target only if they hold different
-    /// series of the same scrape.
+    /// series, which are of the same scrape unless they were pushed.
     fn check_no_target_twice(&self, series: &[TimeSeries]) {
         let identity = |series: &TimeSeries| (series.labels[1].1.clone(), series.samples[0].1);
         let has_target = |series: &&TimeSeries| series.labels[0].1 != crate::encode::canary::NAME;
@@ -247,7 +247,7 @@ impl World {
                     let is_apart = [here, there]
                         .iter()
                         .any(|series| self.receiver.poisoned.contains(&series.labels));
-                    let is_in_order = a.0 != b.0 || a.1 == b.1 || is_apart;
+                    let is_in_order = a.0 != b.0 || a.1 == b.1 || is_apart || self.log.is_pushed;
                     assert!(is_in_order, "{a:?} and {b:?} in flight");
                     assert!(there.labels != here.labels, "{:?}", here.labels);
                 }
@@ -302,12 +302,12 @@ impl World {
         let at = |position| self.log.entries.partition_point(|e| e.position < position);
         self.checked = low_water;
         for entry in &self.log.entries[at(from)..at(low_water)] {
-            if &*entry.scrape.route.endpoints[0] != "test" {
+            if !entry.scrape.route.has("test") {
                 continue;
             }
             let key = entry.scrape.target.key as usize;
             for (index, value) in entry.scrape.values.iter().enumerate() {
-                let series = series_of(key, index);
+                let series = series_of(key, entry.scrape.layout.runs[0].from as usize + index);
                 let sample = (entry.scrape.timestamp_ms, value.to_bits());
                 let stored = self.receiver.stored.get(&series);
                 let there = stored.is_some_and(|stored| stored.binary_search(&sample).is_ok());
@@ -403,7 +403,10 @@ fn new_queue(
 }
 
 fn simulate(seed: u64) -> Result<(), TestCaseError> {
-    let mut world = World::new(seed);
+    check(World::new(seed))
+}
+
+fn check(mut world: World) -> Result<(), TestCaseError> {
     let has_faults = world.faults_percent > 0;
     world.run();
     let mut expected = world.logged.clone();
@@ -451,6 +454,15 @@ proptest! {
     #[test]
     fn everything_logged_arrives_in_order_but_what_is_poisoned(seed: u64) {
         simulate(seed)?;
+    }
+}
+
+#[test]
+fn pushed_samples_arrive_in_order_too() {
+    for seed in 0..64 {
+        let mut world = World::new(seed);
+        world.log.is_pushed = true;
+        check(world).unwrap_or_else(|error| panic!("seed {seed}: {error}"));
     }
 }
 

@@ -84,6 +84,7 @@ impl Batcher {
                     replica: deriver.replica(scrape, &target),
                     position: entry.position,
                     end: entry.end,
+                    round: entry.position,
                     series,
                     samples: series,
                     is_rest: false,

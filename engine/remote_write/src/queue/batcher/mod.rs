@@ -16,6 +16,7 @@ use super::batch::{Payload, Span};
 use super::causes::Cause;
 use super::read_point::ReadPoint;
 use super::replicas;
+use super::rounds::SeriesHashes;
 use super::sender::{Outbox, Sender};
 use crate::compress::request::Stop;
 use crate::compress::template::Template;
@@ -44,6 +45,7 @@ pub(super) struct Batcher {
     sharing: Sharing,
     metadata: Metadata,
     otlp: points::Prepared,
+    pub(super) hashes: SeriesHashes,
     open: OpenBatch,
     timing: Timing,
 }
@@ -54,6 +56,7 @@ impl Batcher {
             sharing: Sharing::new(&endpoint),
             metadata: Metadata::default(),
             otlp: points::Prepared::default(),
+            hashes: SeriesHashes::new(),
             open: OpenBatch::default(),
             timing: Timing::default(),
             endpoint,
@@ -120,6 +123,17 @@ impl Batcher {
         sender: &mut Sender,
         now: Now,
     ) -> (ReadPoint, u32) {
+        let round = sender.flow_mut().rounds.of(entry, &mut self.hashes);
+        self.add_in_round((entry, round), taken, sender, now)
+    }
+
+    fn add_in_round(
+        &mut self,
+        (entry, round): (&Entry, Position),
+        taken: u32,
+        sender: &mut Sender,
+        now: Now,
+    ) -> (ReadPoint, u32) {
         let (position, end, scrape) = (entry.position, entry.end, &*entry.scrape);
         let otlp = self.endpoint.otlp();
         if self.endpoint.send_metadata && otlp.is_none() {
@@ -137,13 +151,13 @@ impl Batcher {
         let to = total.min(from.saturating_add(if fills_up { room } else { samples_max }));
         let fits = |samples: u32| samples <= samples_max;
         let was_empty = self.open.is_empty();
-        if self.would_hold_up(entry, sender, now) {
+        if self.would_hold_up((entry, round), sender, now) {
             self.open.mark_full();
             return (ReadPoint::within(position, from), 0);
         }
         self.sharing.follow(&self.endpoint, &scrape.route);
         if let Some(otlp) = otlp {
-            return self.add_points((entry, from), otlp.encoding, sender, now);
+            return self.add_points((entry, round, from), otlp.encoding, sender, now);
         }
         let deriver = self.sharing.deriver.clone();
         let deriver = &mut *lock(&deriver);
@@ -192,6 +206,7 @@ impl Batcher {
                 replica: deriver.replica(scrape, &target),
                 position,
                 end,
+                round,
                 series: counts.samples,
                 samples: counts.samples,
                 is_rest: from > 0,
@@ -274,8 +289,13 @@ impl Batcher {
 
     /// Whether a record of a backlog would make the open batch wait, which could be sent without
     /// it.
-    fn would_hold_up(&self, entry: &Entry, sender: &mut Sender, now: Now) -> bool {
-        let (first, last) = (entry.position, entry.position);
+    fn would_hold_up(
+        &self,
+        (entry, round): (&Entry, Position),
+        sender: &mut Sender,
+        now: Now,
+    ) -> bool {
+        let (first, last) = (round, round);
         now.unix_ms.saturating_sub(entry.scrape.timestamp_ms) >= BEHIND_MS
             && self.open.samples() >= sender.size().batch_samples().div_ceil(4)
             && sender.blocks(entry.scrape.target.key, Span { first, last })
@@ -306,10 +326,11 @@ impl Batcher {
         samples
     }
 
-    /// Encodes records whose samples have been counted before, apart from the open batch.
+    /// Encodes records whose samples have been counted before, apart from the open batch. Each
+    /// comes with its round.
     pub(super) fn encode_again(
         &mut self,
-        records: &[Entry],
+        records: &[(Entry, Position)],
         sender: &mut Sender,
         now: Now,
     ) -> Vec<Payload> {
@@ -323,11 +344,12 @@ impl Batcher {
                     .flatten(),
             );
         };
-        for entry in records {
+        for (entry, round) in records {
             self.sharing.pause(now.monotonic_ms);
             let mut read = ReadPoint::at(entry.position);
             while read.position() < entry.end {
-                (read, _) = self.add(entry, read.samples_taken_of(entry.position), sender, now);
+                let taken = read.samples_taken_of(entry.position);
+                (read, _) = self.add_in_round((entry, *round), taken, sender, now);
                 if self.open.is_full() {
                     close(&mut self.open, sender);
                 }
@@ -396,8 +418,9 @@ impl Batcher {
     }
 
     /// Whether the open batch is not full yet, and could be sent at once with this record in it.
-    pub(super) fn could_send(&self, entry: &Entry, sender: &Sender) -> bool {
-        let (key, last) = (entry.scrape.target.key, entry.position);
+    pub(super) fn could_send(&mut self, entry: &Entry, sender: &mut Sender) -> bool {
+        let key = entry.scrape.target.key;
+        let last = sender.flow_mut().rounds.of(entry, &mut self.hashes);
         let first = (self.open.targets().get(&key)).map_or(last, |span| span.first);
         !self.open.is_full() && sender.has_room() && !sender.blocks(key, Span { first, last })
     }
@@ -412,6 +435,7 @@ impl Batcher {
         }
         let (payload, closed) = self.open.close(sender.compressor());
         sender.take(payload, closed, now, out);
+        sender.flow_mut().end_rounds();
         true
     }
 
@@ -423,10 +447,14 @@ impl Batcher {
         }
         self.sharing.sweep();
         self.otlp.sweep();
+        self.hashes.sweep();
         self.open.sweep();
     }
 
     pub(super) fn memory_bytes(&self) -> usize {
-        self.sharing.memory_bytes() + self.otlp.memory_bytes() + self.open.memory_bytes()
+        self.sharing.memory_bytes()
+            + self.otlp.memory_bytes()
+            + self.hashes.memory_bytes()
+            + self.open.memory_bytes()
     }
 }

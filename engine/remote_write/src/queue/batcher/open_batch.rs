@@ -31,7 +31,7 @@ pub(crate) struct OpenBatch {
     samples: u32,
     /// The values that have been filtered out since the first sample.
     filtered: u32,
-    /// The log positions of each target's first and last record in the batch, by target key.
+    /// The rounds of each target's first and last record in the batch, by target key.
     targets: AHashMap<u64, Span>,
     /// The replicas of those targets that have any.
     replicas: AHashMap<u64, Replica>,
@@ -67,6 +67,7 @@ pub(super) struct Added<'a> {
     pub(super) position: Position,
     pub(super) end: Position,
     /// See `RecordSlice`.
+    pub(super) round: Position,
     pub(super) series: u32,
     pub(super) samples: u32,
     pub(super) route: &'a Route,
@@ -239,6 +240,7 @@ impl OpenBatch {
         self.slices.push(RecordSlice {
             position: added.position,
             end: added.end,
+            round: added.round,
             timestamp_ms: match is_pushed {
                 true => added.timestamp_ms_newest.clamp(
                     added.timestamp_ms.saturating_sub(PUSHED_AGE_MS_MAX),
@@ -265,12 +267,12 @@ impl OpenBatch {
             self.replicas.insert(key, replica);
         }
         let span = Span {
-            first: added.position,
-            last: added.position,
+            first: added.round,
+            last: added.round,
         };
         self.targets
             .entry(added.target_key)
-            .and_modify(|span| span.last = added.position)
+            .and_modify(|span| span.last = added.round)
             .or_insert(span);
     }
 

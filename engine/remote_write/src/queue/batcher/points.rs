@@ -63,7 +63,7 @@ impl Batcher {
     /// Like `add`, for the samples from the position `from` on.
     pub(super) fn add_points(
         &mut self,
-        (entry, from): (&Entry, u32),
+        (entry, round, from): (&Entry, Position, u32),
         encoding: Encoding,
         sender: &mut Sender,
         now: Now,
@@ -118,6 +118,7 @@ impl Batcher {
                 replica: deriver.replica(scrape, &target),
                 position,
                 end: entry.end,
+                round,
                 series: added.len() as u32,
                 samples: added.iter().sum(),
                 is_rest: from > 0,

@@ -217,6 +217,9 @@ impl Deferred {
     ) -> Vec<Payload> {
         let series: usize = payloads.iter().map(|one| one.series as usize).sum();
         let is_by_name = is_uneven && self.named() + series <= NAMED_MAX;
+        // A pushed record has only some series, so it cannot speak for its target. Half of the
+        // names are left to scrapes.
+        let are_pushed_by_name = self.named() + series <= NAMED_MAX / 2;
         for Series { record, hash, .. } in payloads.iter().flat_map(Payload::list) {
             let failed = Place {
                 acknowledged: record.position,
@@ -228,7 +231,9 @@ impl Deferred {
             target.end = target.end.max(record.end);
             match target.place(hash) {
                 Some(place) if place.next < failed.next => {}
-                _ if is_by_name => drop(target.named.insert(hash, failed)),
+                _ if is_by_name || record.is_pushed && are_pushed_by_name => {
+                    target.named.insert(hash, failed);
+                }
                 Some(place) => *place = failed,
                 None => (target.others, target.has_passed) = (Some(failed), false),
             }

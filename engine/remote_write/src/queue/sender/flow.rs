@@ -15,6 +15,7 @@ use super::trial::Trials;
 use super::trouble::Trouble;
 use super::window::{Batch, Kind, Question, State, Window};
 use crate::queue::evidence::Evidence;
+use crate::queue::rounds::Rounds;
 use crate::queue::stats::{LastAnswer, QueueStats};
 use crate::queue::step::Tries;
 use crate::queue::{Notice, Now, QueueOptions, RequestId};
@@ -30,6 +31,7 @@ pub(crate) struct Flow {
     /// That for deferred series, whose failures must not make the others' requests small.
     pub(super) deferred_size: SizeLimit,
     pub(super) window: Window,
+    pub(in crate::queue) rounds: Rounds,
     pub(super) metadata_requests: MetadataRequests,
     pub(super) budget: SearchBudget,
     pub(super) refusals: Refusals,
@@ -62,6 +64,7 @@ impl Flow {
             size: SizeLimit::new(&options.endpoint),
             deferred_size: SizeLimit::new(&options.endpoint),
             window: Window::default(),
+            rounds: Rounds::default(),
             metadata_requests: MetadataRequests::default(),
             budget: SearchBudget::new(options.isolation_requests_per_s, now.monotonic_ms),
             refusals: Refusals::default(),
@@ -138,6 +141,12 @@ impl Flow {
     pub(crate) fn go_on_in(&mut self, highest_sent: Position, run_start: Position) {
         self.sent = Sent::new(highest_sent, run_start);
         self.deferred.passed.clear();
+        self.rounds = Rounds::default();
+    }
+
+    /// Ends the rounds of the targets that are in no batch. The open batch must be empty.
+    pub(crate) fn end_rounds(&mut self) {
+        self.rounds.retain(|key| self.window.has(key));
     }
 
     fn all_batches(&self) -> impl Iterator<Item = &Batch> {

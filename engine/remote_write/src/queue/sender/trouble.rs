@@ -459,10 +459,10 @@ impl Sender {
         }
         let payloads = VecDeque::from_iter(picked);
         let keys = AHashSet::from_iter(payloads.iter().flat_map(Payload::targets));
-        // The slices of one record may be in flight together.
-        let is_one_record = (payloads.iter().flat_map(|one| &one.slices))
-            .all(|one| Some(one.position) == payloads[0].first);
-        let groups = match is_one_record {
+        // The slices of one round may be in flight together.
+        let is_one_round = (payloads.iter().flat_map(|one| &one.slices))
+            .all(|one| one.round == payloads[0].slices[0].round);
+        let groups = match is_one_round {
             true => Vec::from_iter(payloads.into_iter().map(|one| [one].into())),
             false => vec![payloads],
         };

@@ -5,8 +5,8 @@
 //! queue up without delaying other targets. These batches and those of deferred series are called
 //! *apart*; all others are *plain*.
 //!
-//! Two batches in flight never share a target, except for parts of one log record and deferred
-//! series. The low-water mark never passes a record of an unfinished batch.
+//! Two batches in flight never share a target, except for parts of one round and deferred series.
+//! The low-water mark never passes a record of an unfinished batch.
 
 use super::age_probe::Probe;
 use super::ids::RequestId;
@@ -206,7 +206,7 @@ impl Batch {
 
     fn holds_before(&self, later: &RecordSlice) -> bool {
         let mut slices = self.payloads.iter().flat_map(|payload| &payload.slices);
-        slices.any(|slice| slice.target == later.target && slice.position < later.position)
+        slices.any(|slice| slice.target == later.target && slice.round < later.round)
     }
 }
 
@@ -232,7 +232,7 @@ pub(super) struct Window {
     /// The sequence numbers of unfinished batches, in ascending order.
     active: Vec<u64>,
     /// For each target in an unfinished batch: the number of unfinished batches that contain it,
-    /// and the log positions of its first and last record in them.
+    /// and the rounds of its first and last record in them.
     targets: AHashMap<u64, (u32, Span)>,
     /// Targets that have a separate batch because of refused series, each with the sequence number
     /// of the batch that has its latest samples.
@@ -248,6 +248,10 @@ impl Window {
     /// Whether the target's samples go into a separate batch because of refused series.
     pub(super) fn is_aside(&self, target: u64) -> bool {
         !self.aside.is_empty() && self.aside.contains_key(&target)
+    }
+
+    pub(super) fn has(&self, target: u64) -> bool {
+        self.targets.contains_key(&target)
     }
 
     pub(super) fn has_aside(&self) -> bool {
@@ -568,7 +572,7 @@ impl Window {
             if self.aside.get(&key) == Some(&sequence) {
                 self.aside.remove(&key);
                 // The target may still have another separate (`Aside`) batch, which holds a
-                // different part of the same log record. Its newer samples then go there.
+                // different part of the same round. Its newer samples then go there.
                 if self.targets.contains_key(&key)
                     && let Some(other) = self.aside_with(key)
                 {

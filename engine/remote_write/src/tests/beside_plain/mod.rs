@@ -54,6 +54,7 @@ struct World {
     shards: usize,
     message: Message,
     is_otlp: bool,
+    is_pushed: bool,
     refusal: Option<Refusal>,
     interval_ms: u64,
     /// When the last round of scrapes has begun.
@@ -96,6 +97,7 @@ impl World {
             plain_samples,
             shards,
             is_otlp: false,
+            is_pushed: false,
             refusal: None,
             scraping_ms: outage.time_ms.end + 30_000,
             message,
@@ -235,6 +237,16 @@ fn compare(world: World) -> Result<(), String> {
 #[test]
 fn the_real_sender_is_never_worse_than_a_plain_one() {
     for_seeds(1, 500, compare);
+}
+
+#[test]
+fn it_is_no_worse_with_pushed_samples() {
+    for_seeds(5, 500, |world| {
+        compare(World {
+            is_pushed: true,
+            ..world
+        })
+    });
 }
 
 #[test]

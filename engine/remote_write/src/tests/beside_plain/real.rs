@@ -73,7 +73,8 @@ impl Real {
         let endpoint = endpoint.with_settings(|own| own.otlp = world.is_otlp.then_some(otlp));
         let epoch_ms = u64::from(world.is_otlp || world.refusal.is_some()) * EPOCH_MS;
         let shard = |_| {
-            let log = Log::new();
+            let mut log = Log::new();
+            log.is_pushed = world.is_pushed;
             let mut options = queue_options(endpoint.clone(), (log.end(), log.end()), log.end());
             options.isolation_requests_per_s = 100.0 / world.shards as f64;
             let queue = ShardQueue::new(options, now_of(epoch_ms, 0)).deferring();

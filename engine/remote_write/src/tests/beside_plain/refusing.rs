@@ -122,6 +122,17 @@ fn a_refusal_holds_up_only_its_own_samples() {
     });
 }
 
+#[test]
+fn a_refusal_holds_up_no_other_pushed_samples() {
+    for_seeds(5, 200, |mut world| {
+        world.is_pushed = true;
+        add_refusal(&mut world);
+        let real = world.play(&mut Real::new(&world));
+        let plain = world.play(&mut Plain::new(&world, true));
+        check_samples(&world, world.refusal.as_ref().unwrap(), &real, &plain)
+    });
+}
+
 /// Each of these seeds has a rare coincidence.
 #[test]
 fn rare_refusals_hold_up_only_their_own_samples() {

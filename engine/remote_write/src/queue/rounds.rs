@@ -1,0 +1,103 @@
+//! Finds the pushed records that may be in flight together.
+//!
+//! A sender divides each scrape among its requests, so most batches share a target with the one
+//! before. A *round* is a run of a target's records in which no series comes twice. They need no
+//! order, like the parts of one record. A scraped record is a round of its own.
+
+use crate::encode::generations::Generations;
+use ahash::{AHashMap, AHashSet};
+use ringscrape_wal::definition::{Block, Id, Route};
+use ringscrape_wal::scrape::Position;
+use ringscrape_wal::tail::Entry;
+use std::sync::{Arc, Weak};
+use xxhash_rust::xxh3::xxh3_64;
+
+/// All rounds end when they have this many series together.
+const SERIES_MAX: usize = 400_000;
+const HASHES_BYTES_MAX: usize = 32 << 20;
+/// An estimate of a cached block's memory besides its hashes.
+const BLOCK_BYTES: usize = 96;
+
+/// The hashes of the series in pushed blocks. A series can be in several blocks.
+#[derive(Debug)]
+pub(super) struct SeriesHashes(Generations<Id, (Weak<Block>, Arc<[u64]>)>);
+
+impl SeriesHashes {
+    pub(super) fn new() -> Self {
+        Self(Generations::new(HASHES_BYTES_MAX))
+    }
+
+    fn of(&mut self, block: &Arc<Block>) -> Arc<[u64]> {
+        if let Some((_, hashes)) = self.0.get(&block.id) {
+            return hashes;
+        }
+        let labels = block.labels.peek();
+        let hash = |index| xxh3_64(&labels.bytes[labels.entry(index).0]);
+        let hashes: Arc<[u64]> = (0..block.labels.count()).map(hash).collect();
+        let cached = (Arc::downgrade(block), hashes.clone());
+        (self.0).insert(block.id, cached, BLOCK_BYTES + size_of_val(&*hashes));
+        hashes
+    }
+
+    pub(super) fn sweep(&mut self) {
+        self.0.retain(&|_, (block, _)| block.strong_count() > 0);
+    }
+
+    pub(super) fn memory_bytes(&self) -> usize {
+        self.0.cost()
+    }
+}
+
+#[derive(Debug, Default)]
+struct Round {
+    first: Position,
+    last: Option<Position>,
+    series: AHashSet<u64>,
+}
+
+/// The latest round of some targets. Forgetting one only ends it early.
+#[derive(Debug, Default)]
+pub(super) struct Rounds {
+    by_target: AHashMap<u64, Round>,
+    series: usize,
+}
+
+impl Rounds {
+    /// The position of the first record in the round of this one, which is its target's next or
+    /// latest.
+    #[inline]
+    pub(super) fn of(&mut self, entry: &Entry, hashes: &mut SeriesHashes) -> Position {
+        match entry.scrape.route.has(Route::PUSHED) {
+            true => self.of_pushed(entry, hashes),
+            false => entry.position,
+        }
+    }
+
+    fn of_pushed(&mut self, entry: &Entry, hashes: &mut SeriesHashes) -> Position {
+        let key = entry.scrape.target.key;
+        match self.by_target.get(&key) {
+            Some(round) if round.last == Some(entry.position) => return round.first,
+            _ if self.series > SERIES_MAX => *self = Self::default(),
+            _ => {}
+        }
+        let round = self.by_target.entry(key).or_default();
+        let before = round.last.replace(entry.position);
+        let mut own = Vec::with_capacity(entry.scrape.values.len());
+        for run in &entry.scrape.layout.runs {
+            let (all, range) = (hashes.of(&run.block), run.from as usize..run.to as usize);
+            own.extend_from_slice(all.get(range).unwrap_or_default());
+        }
+        self.series -= round.series.len();
+        let follows = before.is_some_and(|before| before < entry.position);
+        if !follows || !own.iter().all(|hash| round.series.insert(*hash)) {
+            (round.first, round.series) = (entry.position, AHashSet::from_iter(own));
+        }
+        self.series += round.series.len();
+        round.first
+    }
+
+    pub(super) fn retain(&mut self, is_kept: impl Fn(u64) -> bool) {
+        self.by_target.retain(|key, _| is_kept(*key));
+        self.series = self.by_target.values().map(|own| own.series.len()).sum();
+    }
+}
