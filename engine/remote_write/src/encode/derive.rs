@@ -335,7 +335,11 @@ impl Deriver {
         ))
     }
 
-    fn relabelled(&mut self, block: &Arc<Block>, target: &KnownTarget) -> Option<Arc<Block>> {
+    pub(crate) fn relabelled(
+        &mut self,
+        block: &Arc<Block>,
+        target: &KnownTarget,
+    ) -> Option<Arc<Block>> {
         if self.is_identity() {
             return None;
         }

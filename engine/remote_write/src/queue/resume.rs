@@ -65,7 +65,7 @@ impl Pipeline {
                 }
                 Next::Record(entry) => {
                     samples += positions(&entry.scrape);
-                    let round = rounds.of(&entry, &mut batcher.hashes);
+                    let round = batcher.round_of(&entry, &mut rounds);
                     let is_one_round = records.iter().all(|(_, own)| *own == round);
                     let batches = if is_one_round {
                         BATCHES_OF_ROUND_MAX

@@ -4,10 +4,12 @@
 //! before. A *round* is a run of a target's records in which no series comes twice. They need no
 //! order, like the parts of one record. A scraped record is a round of its own.
 
+use crate::encode::derive::Deriver;
 use crate::encode::generations::Generations;
+use crate::encode::labels::SeriesLabels;
 use ahash::{AHashMap, AHashSet};
 use ringscrape_wal::definition::{Block, Id, Route};
-use ringscrape_wal::scrape::Position;
+use ringscrape_wal::scrape::{Position, Scrape};
 use ringscrape_wal::tail::Entry;
 use std::sync::{Arc, Weak};
 use xxhash_rust::xxh3::xxh3_64;
@@ -18,7 +20,8 @@ const HASHES_BYTES_MAX: usize = 32 << 20;
 /// An estimate of a cached block's memory besides its hashes.
 const BLOCK_BYTES: usize = 96;
 
-/// The hashes of the series in pushed blocks. A series can be in several blocks.
+/// The hashes of pushed blocks' labels as they are sent. A series can be in several blocks, and
+/// write relabelling can make one series of several.
 #[derive(Debug)]
 pub(super) struct SeriesHashes(Generations<Id, (Weak<Block>, Arc<[u64]>)>);
 
@@ -27,13 +30,37 @@ impl SeriesHashes {
         Self(Generations::new(HASHES_BYTES_MAX))
     }
 
-    fn of(&mut self, block: &Arc<Block>) -> Arc<[u64]> {
-        if let Some((_, hashes)) = self.0.get(&block.id) {
-            return hashes;
+    /// The series of a record that write relabelling keeps.
+    pub(super) fn of(&mut self, scrape: &Scrape, deriver: &mut Deriver) -> Vec<u64> {
+        let mut own = Vec::with_capacity(scrape.values.len());
+        for run in &scrape.layout.runs {
+            let all = match self.0.get(&run.block.id) {
+                Some((_, all)) => all,
+                None => self.add(&run.block, scrape, deriver),
+            };
+            own.extend(
+                all.get(run.from as usize..run.to as usize)
+                    .unwrap_or_default(),
+            );
         }
-        let labels = block.labels.peek();
-        let hash = |index| xxh3_64(&labels.bytes[labels.entry(index).0]);
-        let hashes: Arc<[u64]> = (0..block.labels.count()).map(hash).collect();
+        let dropped = xxh3_64(&[]);
+        own.retain(|hash| *hash != dropped);
+        own
+    }
+
+    fn add(&mut self, block: &Arc<Block>, scrape: &Scrape, deriver: &mut Deriver) -> Arc<[u64]> {
+        let target = deriver.shared_target(&scrape.target);
+        let relabelled = deriver.relabelled(block, &target);
+        let (labels, mut sent) = (
+            relabelled.as_ref().unwrap_or(block).labels.peek(),
+            Vec::new(),
+        );
+        let hash = |index| {
+            sent.clear();
+            labels.put(index, &target.labels, &mut sent);
+            xxh3_64(&sent)
+        };
+        let hashes: Arc<[u64]> = (0..labels.count()).map(hash).collect();
         let cached = (Arc::downgrade(block), hashes.clone());
         (self.0).insert(block.id, cached, BLOCK_BYTES + size_of_val(&*hashes));
         hashes
@@ -66,14 +93,14 @@ impl Rounds {
     /// The position of the first record in the round of this one, which is its target's next or
     /// latest.
     #[inline]
-    pub(super) fn of(&mut self, entry: &Entry, hashes: &mut SeriesHashes) -> Position {
+    pub(super) fn of(&mut self, entry: &Entry, series: impl FnOnce() -> Vec<u64>) -> Position {
         match entry.scrape.route.has(Route::PUSHED) {
-            true => self.of_pushed(entry, hashes),
+            true => self.of_pushed(entry, series),
             false => entry.position,
         }
     }
 
-    fn of_pushed(&mut self, entry: &Entry, hashes: &mut SeriesHashes) -> Position {
+    fn of_pushed(&mut self, entry: &Entry, series: impl FnOnce() -> Vec<u64>) -> Position {
         let key = entry.scrape.target.key;
         match self.by_target.get(&key) {
             Some(round) if round.last == Some(entry.position) => return round.first,
@@ -82,18 +109,19 @@ impl Rounds {
         }
         let round = self.by_target.entry(key).or_default();
         let before = round.last.replace(entry.position);
-        let mut own = Vec::with_capacity(entry.scrape.values.len());
-        for run in &entry.scrape.layout.runs {
-            let (all, range) = (hashes.of(&run.block), run.from as usize..run.to as usize);
-            own.extend_from_slice(all.get(range).unwrap_or_default());
-        }
+        let own = series();
         self.series -= round.series.len();
         let follows = before.is_some_and(|before| before < entry.position);
-        if !follows || !own.iter().all(|hash| round.series.insert(*hash)) {
-            (round.first, round.series) = (entry.position, AHashSet::from_iter(own));
+        if !follows || own.iter().any(|hash| round.series.contains(hash)) {
+            (round.first, round.series) = (entry.position, AHashSet::new());
         }
+        round.series.extend(own);
         self.series += round.series.len();
         round.first
+    }
+
+    pub(super) fn memory_bytes(&self) -> usize {
+        2 * size_of::<u64>() * self.series + size_of::<Round>() * self.by_target.capacity()
     }
 
     pub(super) fn retain(&mut self, is_kept: impl Fn(u64) -> bool) {

@@ -388,6 +388,7 @@ impl Stream {
     pub(super) fn memory_bytes(&self) -> usize {
         let ahead = (self.reader.as_ref()).map_or(0, |own| own.ahead().memory_bytes());
         let open = self.open().map_or(0, OpenBatch::memory_bytes);
-        size_of::<(Self, Flow)>() + self.inbox.bytes() + ahead + open
+        let rounds = self.sending().rounds.memory_bytes();
+        size_of::<(Self, Flow)>() + self.inbox.bytes() + ahead + open + rounds
     }
 }

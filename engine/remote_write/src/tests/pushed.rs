@@ -5,6 +5,7 @@ use super::decode::{TimeSeries, decode_body};
 use super::model::{endpoint, layout};
 use super::simulation::Receiver;
 use crate::SendResult;
+use ringscrape_model::relabel::{RuleConfig, Rules};
 use ringscrape_wal::definition::{Route, Run};
 use ringscrape_wal::scrape::{OptionalColumns, Scrape, SideTimestamp};
 use std::cell::RefCell;
@@ -109,6 +110,23 @@ fn requests_of_one_sender_are_concurrent_until_a_series_comes_again() {
         bench.answer(request, &status(204, ""));
     }
     assert!(bench.poll().len() >= 7);
+}
+
+#[test]
+fn series_that_a_rule_makes_one_are_not_in_flight_together() {
+    let rule = RuleConfig {
+        source_labels: Some(vec!["__name__".into()]),
+        regex: Some("m45".into()),
+        target_label: "__name__".into(),
+        replacement: "m0".into(),
+        ..RuleConfig::default()
+    };
+    let mut endpoint = small();
+    endpoint.write_relabel_configs = Rules::new(vec![rule]).unwrap();
+    let mut bench = Bench::new(endpoint);
+    bench.log.is_pushed = true;
+    bench.scrape(&source(0, 80));
+    assert_eq!(bench.poll().len(), 4);
 }
 
 #[test]

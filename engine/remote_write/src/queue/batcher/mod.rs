@@ -16,7 +16,7 @@ use super::batch::{Payload, Span};
 use super::causes::Cause;
 use super::read_point::ReadPoint;
 use super::replicas;
-use super::rounds::SeriesHashes;
+use super::rounds::{Rounds, SeriesHashes};
 use super::sender::{Outbox, Sender};
 use crate::compress::request::Stop;
 use crate::compress::template::Template;
@@ -45,7 +45,7 @@ pub(super) struct Batcher {
     sharing: Sharing,
     metadata: Metadata,
     otlp: points::Prepared,
-    pub(super) hashes: SeriesHashes,
+    hashes: SeriesHashes,
     open: OpenBatch,
     timing: Timing,
 }
@@ -76,6 +76,7 @@ impl Batcher {
             self.sharing.leave(&endpoint);
         }
         self.otlp.sweep();
+        self.hashes = SeriesHashes::new();
         self.endpoint = endpoint;
     }
 
@@ -123,8 +124,13 @@ impl Batcher {
         sender: &mut Sender,
         now: Now,
     ) -> (ReadPoint, u32) {
-        let round = sender.flow_mut().rounds.of(entry, &mut self.hashes);
+        let round = self.round_of(entry, &mut sender.flow_mut().rounds);
         self.add_in_round((entry, round), taken, sender, now)
+    }
+
+    pub(super) fn round_of(&mut self, entry: &Entry, rounds: &mut Rounds) -> Position {
+        let deriver = &self.sharing.deriver;
+        rounds.of(entry, || self.hashes.of(&entry.scrape, &mut lock(deriver)))
     }
 
     fn add_in_round(
@@ -420,7 +426,7 @@ impl Batcher {
     /// Whether the open batch is not full yet, and could be sent at once with this record in it.
     pub(super) fn could_send(&mut self, entry: &Entry, sender: &mut Sender) -> bool {
         let key = entry.scrape.target.key;
-        let last = sender.flow_mut().rounds.of(entry, &mut self.hashes);
+        let last = self.round_of(entry, &mut sender.flow_mut().rounds);
         let first = (self.open.targets().get(&key)).map_or(last, |span| span.first);
         !self.open.is_full() && sender.has_room() && !sender.blocks(key, Span { first, last })
     }

@@ -234,7 +234,14 @@ impl Deferred {
                 _ if is_by_name || record.is_pushed && are_pushed_by_name => {
                     target.named.insert(hash, failed);
                 }
-                Some(place) => *place = failed,
+                Some(place) => {
+                    // Earlier records of its round may still be in other batches.
+                    let acknowledged = place.acknowledged.max(record.round).min(record.position);
+                    *place = Place {
+                        acknowledged,
+                        ..failed
+                    };
+                }
                 None => (target.others, target.has_passed) = (Some(failed), false),
             }
         }
@@ -581,5 +588,37 @@ impl Deferred {
         (target.end, target.has_passed) = (range.end, !target.named.is_empty());
         target.lag_ms_min = target.has_passed.then_some(0);
         target.sum_up();
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::compress::request::{Compression, Form};
+    use crate::encode::wire::{put_bytes, put_label};
+
+    #[test]
+    fn a_failed_record_leaves_the_earlier_ones_of_its_round_unacknowledged() {
+        let at = |offset| Position::new(1, offset);
+        let (mut deferred, mut compressor) = (Deferred::default(), Compressor::new());
+        deferred.restore(1, at(9)..at(10), &Vec::from_iter(0..NAMED_MAX as u64));
+        deferred.restore(0, at(0)..at(10), &[]);
+        deferred.advance(at(2), None, |key| (key == 0).then_some(Some(0..2)));
+        let (mut series, mut raw) = (Vec::new(), Vec::new());
+        put_label(&mut series, "__name__", "a");
+        put_bytes(&mut series, 0x12, &[0x10, 1]);
+        put_bytes(&mut raw, 0x0a, &series);
+        let second = RecordSlice {
+            round: at(0),
+            position: at(1),
+            end: at(2),
+            series: 1,
+            is_pushed: true,
+            ..RecordSlice::default()
+        };
+        let body = compressor.compress(&raw, Compression::Snappy);
+        let payload = Payload::new(body, Form::v1(Compression::Snappy), vec![second]);
+        deferred.defer(vec![payload], false, &mut compressor);
+        assert_eq!(deferred.oldest(), Some(at(0)));
     }
 }

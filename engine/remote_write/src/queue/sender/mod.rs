@@ -110,6 +110,7 @@ impl Sender {
         let flow = &mut self.flow;
         // With new labels or a new receiver, series that were refused may be accepted.
         flow.refusals = Refusals::default();
+        flow.rounds = Default::default();
         flow.retries.end_pause();
         flow.trials.reset();
         flow.size = SizeLimit::new(&self.endpoint);
