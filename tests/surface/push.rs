@@ -3,10 +3,11 @@
 mod load;
 mod senders;
 
+use std::collections::BTreeMap;
 use std::io::{Read, Write};
 use std::net::{SocketAddr, TcpStream};
 use std::sync::{Arc, Mutex};
-use std::time::UNIX_EPOCH;
+use std::time::{Duration, UNIX_EPOCH};
 
 use ringscrape_tests::command::assert_contains;
 use ringscrape_tests::engine::{Engine, Running};
@@ -552,4 +553,63 @@ fn a_node_with_a_new_disk_does_not_overtake_its_adopted_pushes() {
         || stored().to_string(),
         || (stored() == 300).then_some(()),
     );
+}
+
+#[test]
+fn adopted_pushes_reach_several_slow_urls_in_order() {
+    // Later requests overtake earlier ones, and some must be repeated.
+    let recorder = Recorder::scripted(|number| Answer {
+        delay: Duration::from_millis(number * 37 % 60),
+        ..Answer::status(if number % 23 == 0 { 503 } else { 204 })
+    });
+    let paths = ["a", "b", "c"];
+    let config = format!(
+        "remote_write: [{{name: three, urls: {:?}, spread: {{by: [n], copies: 2}}, queue_config: \
+         {{batch_send_deadline: 100ms, max_backoff: 200ms, max_samples_per_send: 50}}}}]",
+        paths.map(|path| recorder.url(path))
+    );
+    let (dir, from_ms) = (temp_dir(), now_ms() - 60_000);
+    let mut nodes = node::on_loopback(dir.path(), &["a", "b"], &config, &[FLAG]);
+    let (addresses, to) = (node::addresses(&nodes), nodes[1].web);
+    nodes.iter_mut().for_each(|one| one.start(&addresses));
+    let push_scrape = |scrape: i64| {
+        let of = |n: u32| {
+            let labels = [("__name__", "x"), ("instance", "i"), ("n", &n.to_string())];
+            series(&labels, &[(0, from_ms + scrape)])
+        };
+        for part in Vec::from_iter((0..400).map(of)).chunks(70 + scrape as usize) {
+            push(to, &[], &part.concat()).expect(204);
+        }
+    };
+
+    (0..10).for_each(push_scrape);
+    recorder.wait_for("a", 1, |one| one.name() == "x");
+    recorder.set_unavailable(true);
+    (10..20).for_each(push_scrape);
+    nodes[1].stop();
+    std::fs::remove_dir_all(dir.path().join("b/data")).unwrap();
+    nodes[1].start(&addresses);
+    (20..30).for_each(push_scrape);
+    recorder.set_unavailable(false);
+
+    wait::until_true("the last scrape has arrived", 4 * LIMIT, || {
+        let counts = paths.map(|path| recorder.count(path, |it| it.timestamp_ms == from_ms + 29));
+        counts.iter().sum::<usize>() >= 2 * 400
+    });
+    for path in paths {
+        let mut scrapes = BTreeMap::<String, Vec<i64>>::new();
+        for one in recorder.samples(path) {
+            if let Some(n) = one.label("n") {
+                let own = scrapes.entry(n.to_owned()).or_default();
+                // The adopter repeats what the stopping node had sent only in part.
+                let scrape = one.timestamp_ms - from_ms;
+                if scrape >= 10 || !own.contains(&scrape) {
+                    own.push(scrape);
+                }
+            }
+        }
+        for (n, own) in scrapes {
+            assert_eq!(own, Vec::from_iter(0..30), "series {n} at {path}");
+        }
+    }
 }
