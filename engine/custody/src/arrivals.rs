@@ -5,7 +5,7 @@
 //! cannot reach this node. But the ring tells who has owned a target's place in any case.
 
 use ringscrape_cluster::member::JobId;
-use ringscrape_cluster::{PlacementKey, Timeline, View};
+use ringscrape_cluster::{PlacementKey, Slots, Timeline, View};
 use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
 
@@ -29,9 +29,19 @@ pub struct Assigned {
     pub placement: PlacementKey,
     /// From when its slots are this node's.
     pub from_ms: i64,
+    pub slots: Slots,
     /// Whether the cluster has already agreed that the target moves on.
     pub is_ending: bool,
     pub is_after_crash: bool,
+}
+
+impl Assigned {
+    /// The time of the last slot that is not this node's. A handover of an older scrape, as from
+    /// the log of a restarted node, does not tell who has had the target since.
+    fn slot_before_ms(&self) -> i64 {
+        let first = self.slots.number_from(self.from_ms);
+        self.slots.time_ms(first.saturating_sub(1))
+    }
 }
 
 /// Targets that begin without a handover.
@@ -45,9 +55,10 @@ pub(crate) struct Unannounced {
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Seen {
-    HandedOver,
-    /// It has begun at this time.
-    Begun(i64),
+    /// With the time of the scrape.
+    HandedOver(i64),
+    /// See `Assigned` for the times.
+    Begun { from_ms: i64, slot_before_ms: i64 },
 }
 
 /// What a node remembers of the ring, and of the targets that are coming.
@@ -154,17 +165,19 @@ impl Arrivals {
         (self.timeline.iter()).any(|it| it.view_at(i64::MAX).index_of(node).is_some())
     }
 
-    pub(crate) fn note_handover(&mut self, keys: &[u64], now_ms: i64) {
-        (self.seen).extend(keys.iter().map(|key| (*key, (Seen::HandedOver, now_ms))));
-    }
-
-    /// Lets these targets begin as if they had no handover, unless another arrives.
-    pub(crate) fn doubt_handover(&mut self, keys: impl Iterator<Item = u64>) {
-        keys.for_each(|key| _ = self.seen.remove(&key));
+    /// Notes the handover of a target's scrape from `last_ms`, unless that is known to be outdated.
+    pub(crate) fn note_handover(&mut self, (key, last_ms): (u64, i64), now_ms: i64) {
+        let known_ms = self.seen.get(&key).map(|(seen, _)| match *seen {
+            Seen::HandedOver(scraped_ms) => scraped_ms,
+            Seen::Begun { slot_before_ms, .. } => slot_before_ms,
+        });
+        if known_ms <= Some(last_ms) {
+            self.seen.insert(key, (Seen::HandedOver(last_ms), now_ms));
+        }
     }
 
     pub(crate) fn is_handed_over(&self, key: u64) -> bool {
-        matches!(self.seen.get(&key), Some((Seen::HandedOver, _)))
+        matches!(self.seen.get(&key), Some((Seen::HandedOver(_), _)))
     }
 
     pub(crate) fn assign(
@@ -226,10 +239,15 @@ impl Arrivals {
         let later = self.expected.values().map(|(one, _)| one.from_ms - LEAD_MS);
         self.due_ms = later.min();
         for (key, (one, is_moved)) in due {
-            let begun = Seen::Begun(one.from_ms);
+            let (from_ms, slot_before_ms) = (one.from_ms, one.slot_before_ms());
+            let begun = Seen::Begun {
+                from_ms,
+                slot_before_ms,
+            };
             let seen = self.seen.insert(key, (begun, now_ms));
             let is_known = seen.is_some_and(|(seen, at_ms)| {
-                let is_announced = seen == Seen::HandedOver && at_ms > now_ms - ANNOUNCED_MS;
+                let is_announced = at_ms > now_ms - ANNOUNCED_MS
+                    && matches!(seen, Seen::HandedOver(last_ms) if last_ms >= slot_before_ms);
                 seen == begun || is_announced && !one.is_after_crash
             });
             if !is_known {

@@ -22,6 +22,7 @@ const RARE: &[u64] = &[
     163544348, // Two nodes take a target over in an outage, and one makes up for a missed slot.
     188568850, // A removed target is lent to one node twice, and moves on.
     218985899, // A restarted node hands over an old scrape, and the last owner hands over none.
+    42012783,  // A restarted node hands over an old scrape whose next slot was its own.
     218985918, // Labels change three times in four seconds, while their nodes leave.
     233528390, // A restarted node that cannot reach its targets finds them minutes later.
 ];

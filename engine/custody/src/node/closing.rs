@@ -57,16 +57,13 @@ impl Custody {
         }
     }
 
-    /// Makes handed-over targets wait for the log `source`. `last_ms` is the time of their latest
-    /// scrape. Confirm the handover once the ticket is finished, because the fence has been saved
-    /// by then if the disk works.
-    pub(super) fn receive(
-        &mut self,
-        source: Source,
-        (keys, last_ms): (&[u64], i64),
-        now: Now,
-    ) -> Ticket {
+    /// Makes handed-over targets wait for the log `source`. Each key comes with the time of its
+    /// last scrape. Confirm the handover once the ticket is finished, because the fence has been
+    /// saved by then if the disk works.
+    pub(super) fn receive(&mut self, source: Source, all: &[(u64, i64)], now: Now) -> Ticket {
         self.now = now;
+        let keys = &Vec::from_iter(all.iter().map(|one| one.0));
+        let last_ms = all.iter().fold(0, |ms, one| one.1.max(ms));
         // The fence must be later than the holder's for these targets, also by its clock.
         let at_ms = last_ms
             .saturating_add(1)
@@ -83,7 +80,9 @@ impl Custody {
                 this.finish(ticket, Reply::Done);
             }
         });
-        self.arrivals.note_handover(keys, now.unix_ms);
+        for one in all {
+            self.arrivals.note_handover(*one, now.unix_ms);
+        }
         // An older guess is for an earlier stay of the targets, which this handover does not cover.
         let is_recent = |one: &&Fence| one.is_guess && last_ms < one.since_ms() + SKEW_MS_MAX;
         let guesses = self.logs[&OWN].fences.iter().filter(is_recent);

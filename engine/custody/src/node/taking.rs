@@ -45,8 +45,8 @@ impl Custody {
             Passage::PassOn { id, unsent_in } => (unsent_in, String::new(), id),
         };
         let mut batch = Batch::new(from, id, arrival.scrapes, now);
-        let last_ms = (batch.scrapes.iter()).fold(0, |ms, last| last.timestamp_ms.max(ms));
-        let saved = unsent_in.map(|log| self.receive(log, (&keys(&batch.scrapes), last_ms), now));
+        let all = (batch.scrapes.iter()).map(|last| (last.target.key, last.timestamp_ms));
+        let saved = unsent_in.map(|log| self.receive(log, &Vec::from_iter(all), now));
         self.tell_shards(ShardNews::TakeOver, batch.scrapes.clone());
         let (view, mut tickets) = (timeline.view_at(i64::MAX), Vec::from_iter(saved));
         match arrival.passage {
@@ -91,11 +91,7 @@ impl Custody {
                 let owner = owner.filter(|it| *it != batch.from && *it != self.me)?;
                 Some((last.clone(), last.target.key, owner))
             });
-        let passing = Vec::from_iter(passing);
-        // If one is outdated, as from the log of a restarted node, that owner scrapes before this
-        // node does, and may send no handover.
-        (self.arrivals).doubt_handover(passing.iter().map(|(_, key, _)| *key));
-        self.forward(batch, passing);
+        self.forward(batch, passing.collect());
     }
 
     /// Leaves in the batch only the targets that no job has. If another target has the same labels,

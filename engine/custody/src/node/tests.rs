@@ -103,7 +103,7 @@ impl Cluster {
         self.run(0);
         let source = Source::own_log_of(from);
         self.with(to, |custody, now| {
-            custody.receive(source, (&[target], 0), now)
+            custody.receive(source, &[(target, 0)], now)
         });
         self.run(0);
     }
@@ -301,7 +301,7 @@ fn a_handover_is_confirmed_only_when_its_fence_is_saved() {
         let mut saving = Vec::new();
         // The second arrives while the first is being saved.
         for id in [1, 2] {
-            handovers.push(custody.receive(Source::own_log_of("b"), (&[id], 0), now));
+            handovers.push(custody.receive(Source::own_log_of("b"), &[(id, 0)], now));
             let [Effect::AskShards(ticket, ..)] = custody.take_effects()[..] else {
                 panic!("the fence is not closed first");
             };
@@ -767,7 +767,7 @@ fn a_peer_that_lacks_an_endpoint_gets_a_log_only_if_no_other_takes_it() {
 fn a_handover_is_confirmed_although_the_disk_hangs() {
     let mut cluster = Cluster::of(&["a"]);
     let from = Source::own_log_of("b");
-    let ticket = cluster.with("a", |it, now| it.receive(from, (&[1], 0), now));
+    let ticket = cluster.with("a", |it, now| it.receive(from, &[(1, 0)], now));
     for (elapsed_ms, expected) in [(2_000, false), (4_000, true), (6_000, false)] {
         cluster.elapsed_ms = elapsed_ms;
         cluster.with("a", Custody::tick);

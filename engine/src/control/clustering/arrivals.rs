@@ -161,6 +161,7 @@ impl Clustering {
             job: one.target.job,
             placement: one.target.spot,
             from_ms: one.slots.from_ms,
+            slots: one.target.slots(),
             is_ending: one.slots.until.is_some(),
             is_after_crash: one.slots.after_crash,
         });

@@ -88,6 +88,7 @@ impl Drill {
             job: job_id(target.job()),
             placement: target.placement(),
             from_ms: own.from_ms,
+            slots: target.slots(),
             is_ending: own.until.is_some(),
             is_after_crash: own.after_crash,
         });
