@@ -4,17 +4,34 @@
 
 use ahash::AHashMap;
 use ringscrape_wal::scrape::Exemplar;
+use std::collections::hash_map::Entry;
 
 const BYTES_MAX: usize = 16 << 20;
 const PER_SERIES_MAX: usize = 64;
 const WAIT_MS_MAX: u64 = 5 * 60_000;
 
+/// One try of a request. A sender repeats the same body until it is written or refused for good.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct Attempt {
+    pub(crate) body_hash: u128,
+    pub(crate) number: u32,
+    pub(crate) at_ms: i64,
+}
+
 #[derive(Debug, Default)]
 pub(crate) struct Waiting {
-    /// By the series' hash, with the time at which the first one came.
-    by_series: AHashMap<u128, (i64, Vec<Exemplar>)>,
+    /// By the series' hash.
+    by_series: AHashMap<u128, OfSeries>,
     bytes: usize,
     pub(crate) dropped: u64,
+}
+
+#[derive(Debug, Default)]
+struct OfSeries {
+    all: Vec<Exemplar>,
+    touched_ms: i64,
+    /// They stay until their series is in another request, because this one may get a 503.
+    taken_by: Option<Attempt>,
 }
 
 fn bytes_of(exemplar: &Exemplar) -> usize {
@@ -30,31 +47,42 @@ impl Waiting {
         self.bytes == 0
     }
 
-    pub(crate) fn add(&mut self, series: u128, exemplar: Exemplar, now_ms: i64) {
-        let own = self.by_series.get(&series).map_or(&[][..], |own| &own.1);
+    pub(crate) fn add(&mut self, series: u128, exemplar: Exemplar, attempt: Attempt) {
+        self.forget_written(series, attempt);
+        let own = self.by_series.get(&series).map_or(&[][..], |own| &own.all);
         if own.contains(&exemplar) {
             return;
         } else if self.bytes + bytes_of(&exemplar) > BYTES_MAX || own.len() == PER_SERIES_MAX {
             return self.dropped += 1;
         }
         self.bytes += bytes_of(&exemplar);
-        let (_, own) = self.by_series.entry(series).or_insert((now_ms, Vec::new()));
-        own.push(exemplar);
+        let own = self.by_series.entry(series).or_default();
+        own.touched_ms = attempt.at_ms;
+        own.all.push(exemplar);
     }
 
-    pub(crate) fn take(&mut self, series: u128) -> Option<Vec<Exemplar>> {
-        let (_, own) = self.by_series.remove(&series)?;
-        self.bytes -= own.iter().map(bytes_of).sum::<usize>();
-        Some(own)
+    /// Returns the exemplars for a series' sample, once in each attempt.
+    pub(crate) fn take(&mut self, series: u128, attempt: Attempt) -> Option<Vec<Exemplar>> {
+        self.forget_written(series, attempt);
+        let own = self.by_series.get_mut(&series)?;
+        own.touched_ms = attempt.at_ms;
+        let before = own.taken_by.replace(attempt).map(|one| one.number);
+        (before != Some(attempt.number)).then(|| own.all.clone())
+    }
+
+    fn forget_written(&mut self, series: u128, attempt: Attempt) {
+        if let Entry::Occupied(own) = self.by_series.entry(series)
+            && (own.get().taken_by).is_some_and(|one| one.body_hash != attempt.body_hash)
+        {
+            self.bytes -= own.remove().all.iter().map(bytes_of).sum::<usize>();
+        }
     }
 
     pub(crate) fn expire(&mut self, now_ms: i64) {
-        for (_, (_, own)) in self
-            .by_series
-            .extract_if(|_, own| now_ms.abs_diff(own.0) > WAIT_MS_MAX)
-        {
-            self.bytes -= own.iter().map(bytes_of).sum::<usize>();
-            self.dropped += own.len() as u64;
+        let is_old = |_: &u128, own: &mut OfSeries| now_ms.abs_diff(own.touched_ms) > WAIT_MS_MAX;
+        for (_, own) in self.by_series.extract_if(is_old) {
+            self.bytes -= own.all.iter().map(bytes_of).sum::<usize>();
+            self.dropped += own.taken_by.map_or(own.all.len() as u64, |_| 0);
         }
     }
 }

@@ -2,7 +2,7 @@
 
 use crate::body::Inflater;
 use crate::decode::{Metadata, Room, Sample, Series, Visitor, decode};
-use crate::exemplars::Waiting;
+use crate::exemplars::{Attempt, Waiting};
 use crate::hasher::Hasher;
 use crate::labels::{self, Labels};
 use crate::metadata::{Families, family_bytes};
@@ -108,6 +108,11 @@ impl Relay {
         let caches = &mut self.caches;
         caches.table.request = caches.table.request.wrapping_add(1);
         let tenant_hash = caches.hasher.hash(push.tenant.as_bytes()).rotate_left(1);
+        let attempt = Attempt {
+            body_hash: caches.hasher.hash(&push.body) ^ tenant_hash,
+            number: caches.table.request,
+            at_ms: now_ms,
+        };
         let mut reading = Reading {
             caches,
             destination: &self.destination,
@@ -116,7 +121,7 @@ impl Relay {
             counts: Counts::default(),
             previous: Place::default(),
             newest_ms: i64::MIN,
-            now_ms,
+            attempt,
             sorted: Vec::new(),
             source: Vec::new(),
         };
@@ -141,7 +146,7 @@ impl Relay {
         let may_repeat =
             newest_ms <= self.opened_ms && now_ms.abs_diff(self.opened_ms) < REPEATS_MS;
         let records = records.finish(&mut caches.table, &routes[usize::from(may_repeat)], now_ms);
-        let id = caches.hasher.hash(&push.body) ^ tenant_hash ^ u128::from(routes[0].id.get());
+        let id = attempt.body_hash ^ u128::from(routes[0].id.get());
         let (mut parts, with_samples) = (BTreeMap::<usize, Part>::new(), records.len());
         for (index, record) in records.into_iter().chain(families).enumerate() {
             let part = parts
@@ -213,7 +218,7 @@ struct Reading<'a> {
     counts: Counts,
     previous: Place,
     newest_ms: i64,
-    now_ms: i64,
+    attempt: Attempt,
     /// Buffers for a series' sorted labels, and for the labels of its source.
     sorted: Vec<u8>,
     source: Vec<u8>,
@@ -291,7 +296,7 @@ impl Reading<'_> {
     fn add_exemplars(&mut self, place: Place, series: &mut Series<'_>, has_samples: bool) {
         let (table, waiting) = (&mut self.caches.table, &mut self.caches.exemplars);
         let hash = table.entry(place).0.hash;
-        if has_samples && let Some(mut earlier) = waiting.take(hash) {
+        if has_samples && let Some(mut earlier) = waiting.take(hash, self.attempt) {
             self.records.attach(table, place, &mut earlier);
         }
         if !series.exemplars.is_empty() {
@@ -300,7 +305,7 @@ impl Reading<'_> {
             series
                 .exemplars
                 .drain(..)
-                .for_each(|one| waiting.add(hash, one, self.now_ms));
+                .for_each(|one| waiting.add(hash, one, self.attempt));
         }
     }
 }

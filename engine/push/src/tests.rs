@@ -175,12 +175,20 @@ fn an_exemplar_finds_its_sample_in_this_request_or_the_next() {
     let [a, b, c] = ["a", "b", "c"].map(|name| series(&named(name), &[(0, 1)]));
     let relay = &mut relay("", 1);
     assert!(records(relay, &v1(&["c", "c", "never"].map(exemplar).concat())).is_empty());
-    let all = records(relay, &v1(&[a, b, c, exemplar("b")].concat()));
-    let exemplars = all[0].sides.iter().flat_map(|own| &own.exemplars);
-    assert_eq!(
-        Vec::from_iter(exemplars.map(|one| (one.index, &*one.labels[0].1))),
-        [(1, "b"), (2, "c")]
-    );
+    let mut exemplars_of = |raw: &[u8]| {
+        let all = records(relay, &v1(raw));
+        let sides = all.iter().flat_map(|one| &one.sides);
+        let exemplars = sides.flat_map(|own| &own.exemplars);
+        Vec::from_iter(exemplars.map(|one| format!("{} {}", one.index, one.labels[0].1)))
+    };
+    // The request comes again, as after a 503.
+    let next = [a, b, c.clone(), c.clone(), exemplar("b")].concat();
+    for _ in 0..2 {
+        assert_eq!(exemplars_of(&next), ["1 b", "2 c"]);
+    }
+    assert!(exemplars_of(&c).is_empty());
+    exemplars_of(&exemplar("c"));
+    assert_eq!(exemplars_of(&c), ["0 c"]);
     relay.sweep(NOW_MS + 600_000);
     assert_eq!(relay.exemplars_dropped(), 1);
 }
