@@ -446,6 +446,7 @@ impl Outlet {
     /// Tells the queue of `log` about samples that a size or age limit has deleted.
     pub(super) fn lose(&mut self, log: LogIndex, loss: &Loss, until: Position) {
         self.ledger.note_harm();
+        self.ledger.note_booked(loss.samples);
         let cause = match loss.cap {
             Cap::EndpointAge => Cause::TooOld,
             _ => Cause::DiskUsage,

@@ -75,6 +75,12 @@ impl Ledger {
         self.harmed_until = Some(self.counted_until);
     }
 
+    /// Notes that the queue books these deleted samples. It skips them before they are counted, so
+    /// a balance in between has booked them here.
+    pub(crate) fn note_booked(&mut self, samples: u64) {
+        self.lost = self.lost.saturating_sub(samples);
+    }
+
     /// Counts the new records whose route `is_own`. They must still be in memory.
     pub(crate) fn count(&mut self, log: &ShardLog, is_own: impl Fn(&Route) -> bool) {
         if self.counted_until != log.end() {
@@ -234,6 +240,30 @@ mod tests {
         };
         let books = ledger.books(Books::default(), Some(&spread));
         assert_eq!([books.lost, books.filtered, books.pending], [60, 30, 0]);
+    }
+
+    #[test]
+    fn what_a_cap_counts_after_a_balance_is_lost_only_once() {
+        let ledger = &mut Ledger::new(0, log().end());
+        (ledger.appended, ledger.estimated_until) = (100, None);
+        ledger.note_harm();
+        for lost in [0, 30] {
+            let books = Books {
+                lost,
+                pending: 70,
+                ..Books::default()
+            };
+            let queue = Standing {
+                books,
+                low_water: Some(log().end()),
+                has_read_all: false,
+                segments_missing: 0,
+            };
+            ledger.note_booked(lost);
+            ledger.balance(&log(), queue, 0);
+            let books = ledger.books(books, None);
+            assert_eq!([books.lost, books.pending], [30, 70]);
+        }
     }
 
     #[test]
