@@ -328,29 +328,9 @@ impl Visitor for Reading<'_> {
         series: &mut Series<'_>,
         room: &mut Room,
     ) -> Result<(), Refusal> {
-        let count = series.samples.len();
-        series
-            .samples
-            .retain(|one| one.timestamp_ms.unsigned_abs() < TIMESTAMP_MS_MAX);
-        if series.samples.len() < count {
-            let problem = "has a timestamp that is not in milliseconds";
-            self.leave_out(
-                count - series.samples.len(),
-                &Labels::read(labels)?,
-                problem,
-            );
-        }
-        let count = series.samples.len();
-        series
-            .samples
-            .retain(|one| one.histogram_bytes() <= HISTOGRAM_BYTES_MAX);
-        if series.samples.len() < count {
-            let problem = "has a histogram of more than 256 KiB";
-            self.leave_out(
-                count - series.samples.len(),
-                &Labels::read(labels)?,
-                problem,
-            );
+        if let Some(problem) = series.samples.iter().find_map(problem_of) {
+            let invalid = series.samples.extract_if(.., |it| problem_of(it).is_some());
+            self.leave_out(invalid.count(), &Labels::read(labels)?, problem);
         }
         let has_samples = !series.samples.is_empty();
         if !has_samples && series.exemplars.is_empty() {
@@ -392,6 +372,17 @@ impl Visitor for Reading<'_> {
             caches.families.add(hash ^ self.tenant.1, family);
         }
         Ok(())
+    }
+}
+
+/// Why a sample is left out.
+fn problem_of(sample: &Sample) -> Option<&'static str> {
+    if sample.timestamp_ms.unsigned_abs() >= TIMESTAMP_MS_MAX {
+        Some("has a timestamp that is not in milliseconds")
+    } else if sample.histogram_bytes() > HISTOGRAM_BYTES_MAX {
+        Some("has a histogram of more than 256 KiB")
+    } else {
+        None
     }
 }
 
