@@ -110,15 +110,15 @@ impl Shard {
         let connections_max = options.connections_max.saturating_mul(shard_count);
         let sleeper = Sleeper::new().map_err(|error| format!("cannot create a timer: {error}"))?;
         let dir = shard_dir(&options.storage_path, options.shard);
-        // While the disk fails, the unsent records of all shards may take an eighth of the memory.
-        let share = shared.budget.limit().bytes / 8 / shard_count as u64;
+        let memory_bytes = shared.budget.limit().bytes / shard_count as u64;
         let disk_bytes = (options.retention_bytes_max).saturating_mul(shard_count as u64);
         let log_options = LogOptions {
             retention_bytes_max: Some(disk_bytes).filter(|max| *max > 0),
             retention_age_ms_max: i64::try_from(options.retention_age_ms_max)
                 .ok()
                 .filter(|max| *max > 0),
-            tail_bytes_max: share.min(LogOptions::default().tail_bytes_max),
+            // While the disk fails, the unsent records may take an eighth of the memory.
+            tail_bytes_max: (memory_bytes / 8).min(LogOptions::default().tail_bytes_max),
             ..LogOptions::default()
         };
         let (log, log_tasks) = LogTasks::open(dir, options.sync, log_options)?;
@@ -134,7 +134,7 @@ impl Shard {
             reports.clone(),
             shared.delivery,
         )
-        .reading_from(Arc::new(reads.clone()));
+        .reading_from(Arc::new(reads.clone()), memory_bytes as usize);
         Ok(Self {
             index,
             shard_count,

@@ -140,10 +140,10 @@ fn a_backfill_that_the_receiver_refuses_costs_no_slot_and_no_scrape() {
 #[test]
 fn ever_new_series_stay_within_the_memory_limit() {
     let (_turn, nobody) = (demanding::turn(), net::free_address());
-    let relay = start(
-        &one_endpoint(&format!("http://{nobody}/w"), ""),
-        &["--memory.limit=160MB"],
-    );
+    // With an external label, the queue derives a block from each that it reads.
+    let endpoint = one_endpoint(&format!("http://{nobody}/w"), "");
+    let config = format!("global: {{external_labels: {{site: a}}}}\n{endpoint}");
+    let relay = start(&config, &["--memory.limit=160MB"]);
     for instance in 0..1_000 {
         push(relay.address, &[], &request(instance, 2_000, now_ms())).expect(204);
     }

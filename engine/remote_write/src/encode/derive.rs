@@ -241,6 +241,10 @@ impl Deriver {
 
     /// Like `shared_target`. Call it before asking about the record's blocks.
     pub(crate) fn target_of(&mut self, scrape: &Scrape, position: Position) -> Arc<KnownTarget> {
+        let has_grown = self.blocks.has_grown() || self.references.has_grown();
+        if has_grown || self.spreader.as_deref().is_some_and(Spreader::has_grown) {
+            self.sweep();
+        }
         if let Some(spreader) = &mut self.spreader {
             spreader.follow(&scrape.route, position);
         }

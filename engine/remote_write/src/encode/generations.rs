@@ -2,6 +2,9 @@
 
 use ahash::AHashMap;
 
+/// A cache of bytes that has grown by less than this can wait for its regular sweep.
+const GROWTH_BYTES_MIN: usize = 2 << 20;
+
 /// An approximate LRU cache with two generations. When the young generation reaches half of the
 /// budget, it replaces the old one, whose entries are dropped.
 #[derive(Debug)]
@@ -9,6 +12,8 @@ pub(crate) struct Generations<K, V> {
     young: AHashMap<K, (V, usize)>,
     old: AHashMap<K, (V, usize)>,
     young_cost: usize,
+    /// `young_cost` after the last sweep.
+    swept_cost: usize,
     cost_max: usize,
 }
 
@@ -18,6 +23,7 @@ impl<K: std::hash::Hash + Eq + Copy, V: Clone> Generations<K, V> {
             young: AHashMap::new(),
             old: AHashMap::new(),
             young_cost: 0,
+            swept_cost: 0,
             cost_max,
         }
     }
@@ -47,6 +53,12 @@ impl<K: std::hash::Hash + Eq + Copy, V: Clone> Generations<K, V> {
         self.old.remove(key);
     }
 
+    /// Whether it is time for `retain`. A backlog of ever new series fills a cache with dead
+    /// entries long before the regular sweep.
+    pub(crate) fn has_grown(&self) -> bool {
+        self.young_cost > self.swept_cost + GROWTH_BYTES_MIN.max(self.swept_cost / 2)
+    }
+
     pub(crate) fn retain(&mut self, keep: &dyn Fn(&K, &V) -> bool) {
         for generation in [&mut self.young, &mut self.old] {
             generation.retain(|key, (value, _)| keep(key, value));
@@ -54,6 +66,7 @@ impl<K: std::hash::Hash + Eq + Copy, V: Clone> Generations<K, V> {
             generation.shrink_to(room);
         }
         self.young_cost = self.young.values().map(|(_, cost)| cost).sum();
+        self.swept_cost = self.young_cost;
     }
 
     pub(crate) fn update_costs(&mut self, cost_of: &dyn Fn(&V) -> usize) {
@@ -61,6 +74,7 @@ impl<K: std::hash::Hash + Eq + Copy, V: Clone> Generations<K, V> {
             *cost = cost_of(value);
         }
         self.young_cost = self.young.values().map(|(_, cost)| cost).sum();
+        self.swept_cost = self.young_cost;
     }
 
     pub(crate) fn iter(&self) -> impl Iterator<Item = (&K, &V)> {
@@ -75,14 +89,29 @@ impl<K: std::hash::Hash + Eq + Copy, V: Clone> Generations<K, V> {
 
     pub(crate) fn clear(&mut self) {
         // Replace the maps instead of clearing them, to free their memory.
-        (self.young, self.old) = (AHashMap::new(), AHashMap::new());
-        self.young_cost = 0;
+        *self = Self::new(self.cost_max);
     }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn sweeps_keep_dead_entries_few_and_become_rare_for_live_ones() {
+        for (is_live, sweeps_max, bytes_max) in [(false, 50, 3 << 20), (true, 10, 100 << 20)] {
+            let (mut cache, mut sweeps) = (Generations::new(256 << 20), 0);
+            for key in 0..1_000 {
+                cache.insert(key, (), 100 << 10);
+                if cache.has_grown() {
+                    cache.retain(&|_, _| is_live);
+                    sweeps += 1;
+                }
+                assert!(cache.cost() <= bytes_max);
+            }
+            assert!(sweeps <= sweeps_max, "{sweeps}");
+        }
+    }
 
     #[test]
     fn generations_are_bounded_and_keep_what_is_used() {

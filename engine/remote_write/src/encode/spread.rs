@@ -214,6 +214,10 @@ impl Spreader {
         });
     }
 
+    pub(crate) fn has_grown(&self) -> bool {
+        self.keys.has_grown() || self.shares.has_grown()
+    }
+
     pub(crate) fn memory_bytes(&self) -> usize {
         self.keys.cost() + self.shares.cost()
     }

@@ -406,6 +406,8 @@ impl Catalogs {
         if let Some((catalog, _)) = self.0.get(&key) {
             prefetch(logged.shared_families());
             return catalog;
+        } else if self.0.has_grown() {
+            self.sweep();
         }
         let catalog = Arc::new(Catalog::new(logged, sent, labels, settings));
         let kept = (catalog.clone(), Arc::downgrade(sent));

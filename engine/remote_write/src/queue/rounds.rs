@@ -49,6 +49,9 @@ impl SeriesHashes {
     }
 
     fn add(&mut self, block: &Arc<Block>, scrape: &Scrape, deriver: &mut Deriver) -> Arc<[u64]> {
+        if self.0.has_grown() {
+            self.sweep();
+        }
         let target = deriver.shared_target(&scrape.target);
         let relabelled = deriver.relabelled(block, &target);
         let (labels, mut sent) = (

@@ -20,6 +20,9 @@ use std::sync::Arc;
 /// Approximate size of each endpoint's cache of what records in files refer to: definitions (such
 /// as series labels) and keyframes (scrapes that later ones are delta-encoded against).
 const CACHE_BYTES: usize = 16 << 20;
+/// It takes at most this part of a shard's memory, because what is derived from it takes more.
+const CACHE_ONE_IN: usize = 16;
+const CACHE_BYTES_MIN: usize = 2 << 20;
 /// The cache for records that are read target by target. It only has to hold the labels of one
 /// target, and those that many share.
 const GROUPED_CACHE_BYTES: usize = 4 << 20;
@@ -59,19 +62,28 @@ pub struct EndpointReader {
     /// The readers of `LogSource::next_by`, and what it takes to make them.
     others: Vec<LogReader>,
     place: (Arc<dyn Storage>, PathBuf),
+    cache_bytes: usize,
 }
 
 impl EndpointReader {
     /// A reader of the records for the endpoint with this identity, in the log kept in `dir`.
     pub fn new(endpoint: &str, storage: Arc<dyn Storage>, dir: PathBuf) -> Self {
+        Self::within(usize::MAX, endpoint, storage, dir)
+    }
+
+    /// Like `new`, for a shard whose share of the memory limit is `bytes`.
+    #[doc(hidden)]
+    pub fn within(bytes: usize, endpoint: &str, storage: Arc<dyn Storage>, dir: PathBuf) -> Self {
+        let cache_bytes = (bytes / CACHE_ONE_IN).clamp(CACHE_BYTES_MIN, CACHE_BYTES);
         Self {
+            cache_bytes,
             identities: vec![endpoint.into()],
             all_until: Position::default(),
             others: Vec::new(),
             place: (storage.clone(), dir.clone()),
-            outlined: [CACHE_BYTES, GROUPED_CACHE_BYTES]
+            outlined: [cache_bytes, GROUPED_CACHE_BYTES]
                 .map(|bytes| LogReader::with_cache(storage.clone(), dir.clone(), bytes)),
-            files: LogReader::with_cache(storage, dir, CACHE_BYTES),
+            files: LogReader::with_cache(storage, dir, cache_bytes),
             behind: false,
             has_caught_up: false,
             awaits_disk: false,
@@ -393,7 +405,7 @@ impl EndpointReader {
     fn read_by<T>(&mut self, other: usize, read: impl FnOnce(&mut Self) -> T) -> T {
         while self.others.len() <= other {
             let (storage, dir) = self.place.clone();
-            (self.others).push(LogReader::with_cache(storage, dir, CACHE_BYTES));
+            (self.others).push(LogReader::with_cache(storage, dir, self.cache_bytes));
         }
         let behind = std::mem::take(&mut self.behind);
         std::mem::swap(&mut self.files, &mut self.others[other]);

@@ -100,6 +100,8 @@ struct Site {
     shard: usize,
     shard_count: usize,
     storage: Arc<dyn Storage>,
+    /// The shard's share of the memory limit.
+    memory_bytes: usize,
     /// The live log's directory.
     dir: PathBuf,
     /// Where this run began in the live log.
@@ -114,7 +116,8 @@ struct Site {
 
 impl Site {
     fn reader(&self, identity: &str, dir: &Path) -> EndpointReader {
-        EndpointReader::new(identity, self.storage.clone(), dir.to_owned())
+        let storage = self.storage.clone();
+        EndpointReader::within(self.memory_bytes, identity, storage, dir.to_owned())
     }
 
     /// Makes a feeder that begins at the endpoint's cursor in the log in `dir`. No earlier run can
@@ -170,6 +173,7 @@ impl Delivery {
                 shard: options.shard,
                 shard_count: options.shard_count,
                 storage,
+                memory_bytes: usize::MAX,
                 dir: shard_dir(&options.storage_path, options.shard),
                 run_start,
                 commons,
@@ -369,9 +373,10 @@ impl Delivery {
         wake_at_ms
     }
 
-    /// Makes the queues read their records from `storage`. Jobs keep the one that may block.
-    pub(crate) fn reading_from(mut self, storage: Arc<dyn Storage>) -> Self {
-        self.site.storage = storage;
+    /// Makes the queues read their records from `storage`, with caches that suit the shard's share
+    /// of the memory limit. Jobs keep the storage that may block.
+    pub(crate) fn reading_from(mut self, storage: Arc<dyn Storage>, memory_bytes: usize) -> Self {
+        (self.site.storage, self.site.memory_bytes) = (storage, memory_bytes);
         self
     }
 
