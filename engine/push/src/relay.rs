@@ -174,11 +174,8 @@ impl Relay {
     /// Keeps the caches within about `bytes_max`. Call it after each request.
     pub fn shrink_to(&mut self, bytes_max: usize) {
         self.caches.table.shrink_to(bytes_max);
-        if self
-            .caches
-            .families
-            .is_full(FAMILIES_BYTES_MAX.min(bytes_max / 4))
-        {
+        let families_bytes_max = FAMILIES_BYTES_MAX.min(bytes_max / 4);
+        if self.caches.families.is_full(families_bytes_max) {
             self.caches.families = Families::default();
         }
     }

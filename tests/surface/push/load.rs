@@ -13,7 +13,7 @@ use ringscrape_tests::recorder::Recorder;
 use ringscrape_tests::server::{self, Server};
 use ringscrape_tests::{demanding, net, wait};
 
-use super::{assert_nothing_lost, now_ms, one_endpoint, push, snappy, start, try_push};
+use super::{SOON, assert_nothing_lost, now_ms, one_endpoint, push, snappy, start, try_push};
 use crate::{LIMIT, one_job};
 
 /// A sample of each of `count` series of one instance.
@@ -155,6 +155,33 @@ fn ever_new_series_stay_within_the_memory_limit() {
     assert_nothing_lost(&relay);
     let peak = relay.process.megabytes("VmHWM:");
     assert!(peak < 160.0, "the backlog took {peak} MB");
+}
+
+#[test]
+#[ignore = "loads two cores for half a minute; runs with --deep"]
+fn eight_urls_share_the_memory_for_their_backlogs() {
+    let (_turn, nobody) = (demanding::turn(), net::free_address());
+    let urls = Vec::from_iter((0..8).map(|n| format!("http://{nobody}/{n}")));
+    let config = format!(
+        "global: {{external_labels: {{site: a}}}}\n\
+         remote_write: [{{name: store, urls: {urls:?}, {SOON}}}]"
+    );
+    let mut relay = start(&config, &["--memory.limit=512MB", "--shards=2"]);
+    for instance in 0..1_000 {
+        push(relay.address, &[], &request(instance, 2_000, now_ms())).expect(204);
+    }
+    // The next process has to read all labels from the files.
+    relay.process.kill();
+    let _receiver = Server::start(&[nobody.ip()], nobody.port(), |_, stream| {
+        server::answer(stream, 204, &[], b"")
+    });
+    relay.restart();
+    wait::until_true("all is sent", 4 * LIMIT, || {
+        relay.metric("ringscrape_remote_storage_books", &["acknowledged"]) == 2_000_000.0
+    });
+    assert_nothing_lost(&relay);
+    let peak = relay.process.megabytes("VmHWM:");
+    assert!(peak < 384.0, "the backlogs took {peak} MB");
 }
 
 #[test]

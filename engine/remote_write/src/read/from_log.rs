@@ -20,7 +20,7 @@ use std::sync::Arc;
 /// Approximate size of each endpoint's cache of what records in files refer to: definitions (such
 /// as series labels) and keyframes (scrapes that later ones are delta-encoded against).
 const CACHE_BYTES: usize = 16 << 20;
-/// It takes at most this part of a shard's memory, because what is derived from it takes more.
+/// It takes at most this part of the reader's memory, because what is derived from it takes more.
 const CACHE_ONE_IN: usize = 16;
 const CACHE_BYTES_MIN: usize = 2 << 20;
 /// The cache for records that are read target by target. It only has to hold the labels of one
@@ -71,7 +71,7 @@ impl EndpointReader {
         Self::within(usize::MAX, endpoint, storage, dir)
     }
 
-    /// Like `new`, for a shard whose share of the memory limit is `bytes`.
+    /// Like `new`, for a reader whose share of the memory limit is `bytes`.
     #[doc(hidden)]
     pub fn within(bytes: usize, endpoint: &str, storage: Arc<dyn Storage>, dir: PathBuf) -> Self {
         let cache_bytes = (bytes / CACHE_ONE_IN).clamp(CACHE_BYTES_MIN, CACHE_BYTES);

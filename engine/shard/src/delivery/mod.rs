@@ -100,8 +100,9 @@ struct Site {
     shard: usize,
     shard_count: usize,
     storage: Arc<dyn Storage>,
-    /// The shard's share of the memory limit.
+    /// The shard's share of the memory limit, which its endpoints divide among them.
     memory_bytes: usize,
+    endpoint_count: usize,
     /// The live log's directory.
     dir: PathBuf,
     /// Where this run began in the live log.
@@ -116,8 +117,8 @@ struct Site {
 
 impl Site {
     fn reader(&self, identity: &str, dir: &Path) -> EndpointReader {
-        let storage = self.storage.clone();
-        EndpointReader::within(self.memory_bytes, identity, storage, dir.to_owned())
+        let bytes = self.memory_bytes / self.endpoint_count.max(1);
+        EndpointReader::within(bytes, identity, self.storage.clone(), dir.to_owned())
     }
 
     /// Makes a feeder that begins at the endpoint's cursor in the log in `dir`. No earlier run can
@@ -174,6 +175,7 @@ impl Delivery {
                 shard_count: options.shard_count,
                 storage,
                 memory_bytes: usize::MAX,
+                endpoint_count: 0,
                 dir: shard_dir(&options.storage_path, options.shard),
                 run_start,
                 commons,
@@ -227,6 +229,7 @@ impl Delivery {
     /// starts at the beginning of the log and gets the records routed to it, or all records with
     /// `start_at: oldest`. The cursor of a removed endpoint is kept for a day.
     fn set_endpoints(&mut self, links: Vec<Link>, log: &mut ShardLog, now: Now) {
+        self.site.endpoint_count = links.len();
         let start = log.begin();
         let identities: Vec<&str> = links
             .iter()
