@@ -65,10 +65,9 @@ impl Scrapes {
 
 fn set_back(entry: &mut TargetEntry, step: SetBack, now_ms: i64) {
     // If the assignment had not begun, the control loop decides anew when it does.
-    if entry.from_ms > step.latest_ms {
-        return;
+    if entry.from_ms <= step.latest_ms {
+        entry.from_ms = entry.from_ms.min(now_ms);
     }
-    entry.from_ms = entry.from_ms.min(now_ms);
     // With a long interval, the last scrape may be so old that its next slot comes soon enough.
     let wait_ms = entry.progress.next(&entry.slots, now_ms).at_ms - now_ms;
     if wait_ms <= entry.slots.interval_ms() as i64 + CLOCK_WAIT_MS_MAX {
@@ -78,7 +77,7 @@ fn set_back(entry: &mut TargetEntry, step: SetBack, now_ms: i64) {
     if let Lifecycle::Removed { stale_at_ms } = &mut entry.lifecycle {
         *stale_at_ms = stale_at_ms.map(corrected);
     }
-    entry.progress = SlotProgress::starting_at(&entry.slots, now_ms + 1);
+    entry.progress = SlotProgress::starting_at(&entry.slots, entry.from_ms.max(now_ms + 1));
     if !entry.is_active() {
         return;
     }

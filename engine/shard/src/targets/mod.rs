@@ -18,7 +18,6 @@ pub(crate) use entry::{Departure, Lifecycle, NameState, RunningScrape, Start, Ta
 use hashbrown::HashTable;
 pub(crate) use parts::Host;
 use ringscrape_cluster::fitness::TargetHealth;
-use ringscrape_cluster::now::CLOCK_WAIT_MS_MAX;
 use ringscrape_config::ScrapeConfig;
 use ringscrape_fetch::{FetchRequest, RequestSettings};
 use schedule::SlotProgress;
@@ -187,10 +186,7 @@ impl Targets {
             true => own.from_ms.max(now_ms),
             false => own.from_ms,
         };
-        // An assignment that was made before the clock was set back may not have begun.
-        let was_far_ahead = entry.from_ms > now_ms.saturating_add(CLOCK_WAIT_MS_MAX);
-        let is_anew = rescheduled || own.after_crash || was_far_ahead;
-        if entry.from_ms > now_ms.max(own.from_ms) && entry.running.is_none() && !is_anew {
+        if entry.from_ms > now_ms.max(own.from_ms) {
             // An assignment that has not begun now starts earlier, so the slots that it would have
             // skipped are its own. Those of an earlier assignment must not be scraped again.
             entry.progress = match entry.last_scrape_ms() {
@@ -198,6 +194,7 @@ impl Targets {
                 None => SlotProgress::starting_at(&entry.slots, first_ms),
             };
         }
+        let is_anew = rescheduled || own.after_crash;
         entry.progress = entry
             .progress
             .no_earlier_than(&entry.slots, is_anew, first_ms);

@@ -11,8 +11,9 @@ use crate::compat::Assignment;
 use crate::interface::{
     CompactAssignment, Ending, ForcedError, FromShard, OwnSlots, Removal, ShardIndex, Until,
 };
+use crate::memory::budget::Claim;
 use crate::scraping;
-use crate::targets::{Lifecycle, TargetEntry};
+use crate::targets::{Lifecycle, RunningScrape, TargetEntry};
 use ringscrape_config::Config;
 use ringscrape_fetch::{Epoll, FetcherLimits, Now, Sockets};
 use ringscrape_model::labels::Labels;
@@ -40,21 +41,18 @@ impl Shard {
     fn new(standstill_ms: u64) -> Self {
         let (sender, reports) = mpsc::channel(2);
         let log = Rc::new(RefCell::new(ShardLog::new(LogOptions::default(), 1)));
+        let (budget, shared) = (Arc::default(), Default::default());
+        let mut scrapes = Scrapes::new(0, log, sender, standstill_ms, budget, shared);
+        let start = start_time();
+        scrapes.now = start;
         Self {
-            scrapes: Scrapes::new(
-                0,
-                log,
-                sender,
-                standstill_ms,
-                Arc::default(),
-                Default::default(),
-            ),
+            scrapes,
             fetcher: Fetcher::with_driver(
                 Sockets::Epoll(Epoll::new().unwrap()),
                 FetcherLimits::default(),
             ),
             reports,
-            start: scraping::now(),
+            start,
         }
     }
 
@@ -93,6 +91,23 @@ impl Shard {
         until_ms
     }
 
+    /// Lets the target have a fetch that gets no answer, and times out in 10 s.
+    fn begin_fetch(&mut self) {
+        let now_ms = self.now_ms();
+        self.scrapes.targets[0].running = Some(Box::new(RunningScrape {
+            timestamp_ms: now_ms,
+            started_us: self.start.monotonic_ns / 1_000,
+            checking_us: 0,
+            reader: None,
+            claim: Claim::new(0),
+            waits_for: None,
+            name: Default::default(),
+            body_start: Default::default(),
+            replaced: Vec::new(),
+        }));
+        self.scrapes.set_timer(0, now_ms + 10_000);
+    }
+
     /// Removes the target and stops. Returns the number of staleness markers.
     fn remove_and_stop(&mut self) -> u64 {
         let (key, series) = (self.entry().target.key.0, Ending::Stale);
@@ -122,6 +137,18 @@ impl Shard {
             FromShard::HandOver { to, scrapes } => Some((to, scrapes)),
             other => panic!("{other:?}"),
         }
+    }
+}
+
+/// Where the simulated clock starts: halfway between two hourly scrapes, whenever the test runs.
+///
+/// It has whole milliseconds. Timers are rounded up, so with a fraction one that is due at once
+/// would not fire until the clock moves.
+fn start_time() -> Now {
+    let now = scraping::now();
+    Now {
+        monotonic_ns: now.monotonic_ns / 1_000_000 * 1_000_000,
+        unix_ns: (slot_at(now.unix_ns / 1_000_000) + HOUR_MS / 2) * 1_000_000,
     }
 }
 
@@ -159,11 +186,14 @@ fn assignment(interval: &str, slots: OwnSlots) -> CompactAssignment {
     .into()
 }
 
-/// The latest scheduled scrape time, up to now, of a target that is scraped once an hour.
+/// The latest scheduled scrape time, up to `unix_ms`, of a target that is scraped once an hour.
+fn slot_at(unix_ms: i64) -> i64 {
+    let slots = assignment("1h", slots(0, None)).target.slots();
+    slots.time_ms(slots.number_at(unix_ms))
+}
+
 fn current_ms(shard: &Shard) -> i64 {
-    let target = assignment("1h", slots(0, None)).target;
-    let slots = target.slots();
-    slots.time_ms(slots.number_at(shard.now_ms()))
+    slot_at(shard.now_ms())
 }
 
 #[test]
@@ -455,7 +485,7 @@ fn a_stalled_shard_pauses_and_reports_it() {
         shard.reports.try_recv(),
         Ok((0, FromShard::Stalled))
     ));
-    shard.start = scraping::now();
+    shard.start = start_time();
     shard.scrapes.resume();
     shard.at_once();
     assert_eq!(shard.scraped(), 1);

@@ -29,6 +29,44 @@ fn a_start_that_moves_earlier_repeats_no_slot() {
     assert_eq!(shard.scraped(), 2);
 }
 
+#[test]
+fn a_start_that_moves_earlier_during_a_scrape_skips_no_slot() {
+    let mut shard = Shard::new(0);
+    let next_ms = current_ms(&shard) + HOUR_MS;
+    shard.assign("1h", slots(next_ms, None));
+    shard.begin_fetch();
+    shard.assign("1h", slots(next_ms + 2 * HOUR_MS, None));
+    shard.assign("1h", slots(next_ms, None));
+    shard.at(shard.now_ms() + 20_000);
+    assert_eq!(shard.scraped(), 1, "it has timed out");
+    shard.at(next_ms + 1);
+    assert_eq!(shard.scraped(), 2);
+}
+
+#[test]
+fn a_target_that_waits_for_its_start_follows_a_clock_that_is_set_back() {
+    for starts in [&[0][..], &[30_000, 0]] {
+        let mut shard = Shard::new(0);
+        let true_start = shard.start;
+        shard.start.unix_ns += 10 * HOUR_MS * 1_000_000;
+        shard.scrapes.follow_clock(shard.start);
+        shard.at_once();
+        shard.assign("1h", slots(current_ms(&shard), None));
+        shard.at_once();
+        assert_eq!(shard.scraped(), 1);
+        shard.assign("1h", slots(shard.now_ms() + 2_000, None));
+        shard.start = true_start;
+        shard.scrapes.follow_clock(shard.start);
+        for after_ms in starts {
+            shard.assign("1h", slots(shard.now_ms() + after_ms, None));
+        }
+        let next_ms = current_ms(&shard) + HOUR_MS;
+        shard.at(next_ms + 1);
+        assert_eq!(shard.scraped(), 2, "{starts:?}");
+        assert_eq!(shard.entry().last_scrape_ms(), Some(next_ms));
+    }
+}
+
 /// A shard that has not begun a target's last slot, although the target has moved away since.
 fn late_shard() -> (Shard, i64) {
     let mut shard = Shard::new(0);

@@ -1,8 +1,6 @@
 //! Tests which time counts against the timeout of a scrape.
 
 use super::*;
-use crate::memory::budget::Claim;
-use crate::targets::RunningScrape;
 use ringscrape_exposition::Dialect;
 use ringscrape_fetch::BodySink;
 
@@ -12,18 +10,7 @@ fn a_body_gets_back_the_time_that_the_shard_spent_on_new_lines() {
         let mut shard = Shard::new(0);
         shard.assign_last_slot(move_to("b"));
         let now_ms = shard.now_ms();
-        shard.scrapes.targets[0].running = Some(Box::new(RunningScrape {
-            timestamp_ms: now_ms,
-            started_us: shard.start.monotonic_ns / 1_000,
-            checking_us: 0,
-            reader: None,
-            claim: Claim::new(0),
-            waits_for: None,
-            name: Default::default(),
-            body_start: Default::default(),
-            replaced: Vec::new(),
-        }));
-        shard.scrapes.set_timer(0, now_ms + 10_000);
+        shard.begin_fetch();
         if has_body {
             shard.scrapes.head(0, Dialect::Text).unwrap();
         }
