@@ -25,6 +25,12 @@ fn an_upgrade_from_66294411_and_its_rollback_miss_and_double_nothing() {
     upgrade_and_roll_back("66294411");
 }
 
+#[test]
+#[ignore = "needs a build of that release"]
+fn an_upgrade_from_5105ec7c_and_its_rollback_miss_and_double_nothing() {
+    upgrade_and_roll_back("5105ec7c");
+}
+
 fn upgrade_and_roll_back(commit: &str) {
     let Some(released) = debian::released(commit) else {
         return;

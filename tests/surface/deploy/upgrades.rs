@@ -11,7 +11,7 @@ use serde_json::{Value, json};
 use super::node::{self, administer};
 use super::{CHART, IMAGE, image_archive};
 
-const RELEASES: [&str; 3] = ["0b7c0af", "f3ba5ddf", "66294411"];
+const RELEASES: [&str; 4] = ["0b7c0af", "f3ba5ddf", "66294411", "5105ec7c"];
 
 #[test]
 #[ignore = "runs with --deep"]
