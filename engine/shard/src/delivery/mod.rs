@@ -294,13 +294,14 @@ impl Delivery {
             );
             self.outlets.push(outlet);
         }
+        self.earlier
+            .retain(|identity, _| configured.contains(&**identity));
 
         log.set_endpoint_caps(self.endpoint_caps());
         self.old_logs.set_endpoint_caps(self.endpoint_caps());
         for gone in before {
             self.skipped += gone.segments_missing();
             let identity = &gone.endpoint.identity;
-            self.earlier.remove(identity);
             if gone.is_drained(&self.old_logs) && log.cursors().get(identity).is_some() {
                 log.cursors_mut().let_go(identity);
             }
@@ -426,7 +427,7 @@ impl Delivery {
         let figures = |outlet: &Outlet| {
             let mut stats = outlet.stats();
             if let Some((earlier, _)) = self.earlier.get(&outlet.endpoint.identity) {
-                totals::add_counters(&mut stats, earlier);
+                totals::add_counters(&mut stats, &earlier.stats);
             }
             let queue = &outlet.endpoint.queue;
             EndpointFigures {
@@ -450,7 +451,8 @@ impl Delivery {
                 stats,
             }
         };
-        self.outlets.iter().map(figures).collect()
+        let inherited = self.inherited_figures().map(|(figures, _)| figures.clone());
+        self.outlets.iter().map(figures).chain(inherited).collect()
     }
 
     /// Completes the figures of the scrapes and the log.
@@ -500,7 +502,8 @@ impl Delivery {
             }
             figures
         };
-        self.outlets.iter().map(figures).collect()
+        let inherited = self.inherited_figures().map(|(_, figures)| figures.clone());
+        self.outlets.iter().map(figures).chain(inherited).collect()
     }
 
     /// The next piece of blocking work on a log of an earlier shard count, if one is due.

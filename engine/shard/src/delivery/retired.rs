@@ -2,12 +2,13 @@
 
 use super::fence::Fence;
 use super::{Delivery, routing};
-use ringscrape_remote_write::{Now, QueueStats};
+use crate::interface::figures::EndpointFigures;
+use ringscrape_remote_write::Now;
 use ringscrape_wal::log::ShardLog;
 use std::collections::BTreeMap;
 
-/// By the endpoint's identity, the counters of queues that have ended.
-pub(super) type Counters = BTreeMap<String, (QueueStats, routing::Figures)>;
+/// By the endpoint's identity, the last figures of queues that have ended.
+pub(super) type Counters = BTreeMap<String, (EndpointFigures, routing::Figures)>;
 
 /// What a shard knew of its endpoints when it stopped sending.
 #[derive(Debug)]
@@ -39,9 +40,17 @@ impl Delivery {
         let endpoints = self.endpoint_figures(log, now.unix_ms).into_iter();
         for (endpoint, mut routed) in endpoints.zip(self.routing_figures(now)) {
             routed.close();
-            counters.insert(endpoint.identity, (endpoint.stats, routed));
+            counters.insert(endpoint.identity.clone(), (endpoint, routed));
         }
         counters
+    }
+
+    /// The inherited figures of the endpoints that have no queue yet, because the log is still
+    /// being opened. Without them, the endpoints' metrics would vanish meanwhile.
+    pub(super) fn inherited_figures(
+        &self,
+    ) -> impl Iterator<Item = &(EndpointFigures, routing::Figures)> {
+        self.earlier.values().filter(|_| self.outlets.is_empty())
     }
 
     /// Goes on from `all` retired shards, which have the same fences. Call it before any other

@@ -136,6 +136,33 @@ impl Node {
         (dir, ends)
     }
 
+    /// The delivery of a shard that has no endpoints yet, and the channel of its reports.
+    fn delivery(
+        &self,
+        shard: usize,
+        shard_count: usize,
+        log: &ShardLog,
+        commons: &Commons,
+    ) -> (Delivery, mpsc::Receiver<(ShardIndex, FromShard)>) {
+        let options = ShardOptions {
+            shard,
+            shard_count,
+            io: Io::Epoll,
+            core: None,
+            former: self.former.clone().into(),
+            storage_path: self.root.path().to_owned(),
+            sync: SyncPolicy::Never,
+            retention_bytes_max: 0,
+            retention_age_ms_max: 0,
+            connections_max: 1,
+            standstill_ms: 0,
+        };
+        let (reporting, reports) = mpsc::channel(64);
+        let storage = Arc::new(FsStorage);
+        let delivery = Delivery::new(&options, storage, log.end(), reporting, commons.clone());
+        (delivery, reports)
+    }
+
     /// Starts the shards, with an endpoint that has these `keys`.
     fn start(&mut self, shard_count: usize, keys: &str) {
         let text = format!(
@@ -144,29 +171,9 @@ impl Node {
         let config = Config::parse(Path::new("/r.yml"), &text, &|_| None).unwrap();
         let commons = Commons::default();
         for shard in 0..shard_count {
-            let options = ShardOptions {
-                shard,
-                shard_count,
-                io: Io::Epoll,
-                core: None,
-                former: self.former.clone().into(),
-                storage_path: self.root.path().to_owned(),
-                sync: SyncPolicy::Never,
-                retention_bytes_max: 0,
-                retention_age_ms_max: 0,
-                connections_max: 1,
-                standstill_ms: 0,
-            };
             let mut log = ShardLog::new(LogOptions::default(), LIVE_SEGMENT);
             log.adopt(Default::default());
-            let (reporting, reports) = mpsc::channel(64);
-            let mut delivery = Delivery::new(
-                &options,
-                Arc::new(FsStorage),
-                log.end(),
-                reporting,
-                commons.clone(),
-            );
+            let (mut delivery, reports) = self.delivery(shard, shard_count, &log, &commons);
             let (offered, requests) = mpsc::channel::<Outgoing>(64);
             let (answers, answered) = mpsc::unbounded_channel();
             delivery.queue_endpoints(vec![Link {
@@ -320,6 +327,30 @@ fn counters_and_the_backlog_cover_all_logs() {
     node.run(60_000);
     let endpoint = node.figures().endpoints.remove(0);
     assert_eq!((endpoint.stats.samples_sent, endpoint.left.samples), (7, 0));
+}
+
+#[test]
+fn a_new_shard_shows_the_counters_of_the_retired_one_before_it_has_endpoints() {
+    let mut node = Node::new();
+    node.start(1, "");
+    node.scrape(7, "a", 3);
+    assert_eq!(node.run(10_000), [3]);
+    let now = node.now();
+    let old = &mut node.shards[0];
+    let retired = old.delivery.retire(&old.log, now);
+
+    let mut log = ShardLog::new(LogOptions::default(), LIVE_SEGMENT + 1);
+    let (mut new, _reports) = node.delivery(0, 2, &log, &Commons::default());
+    new.inherit(&[&retired], &log);
+    let figures = new.endpoint_figures(&log, now.unix_ms);
+    assert_eq!(figures[0].stats.samples_sent, 3);
+    assert_eq!(new.routing_figures(now)[0].books.acknowledged, 3);
+
+    // A reload may have removed the endpoint meanwhile.
+    log.adopt(Default::default());
+    new.queue_endpoints(Vec::new());
+    new.apply_endpoints(&mut log, now);
+    assert!(new.endpoint_figures(&log, now.unix_ms).is_empty());
 }
 
 #[test]
