@@ -107,7 +107,7 @@ async fn send_all(
         for request in polled_requests.drain(..) {
             let request = Outgoing {
                 tenant: None,
-                is_deferred: false,
+                fails_alone: false,
                 request,
             };
             requests

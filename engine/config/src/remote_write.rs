@@ -39,7 +39,7 @@ pub(crate) const REMOTE_WRITE: Section = Section::new(
             "Identifies the endpoint in metrics and its position in the WAL, which it then keeps \
              when the URL changes. Must be unique. An unnamed endpoint is identified by its URL \
              (without user and password) and its `X-Scope-OrgID` header. An endpoint also keeps \
-             its position with [a new name or URL](remote-write.md#when-an-endpoint-changes).",
+             its position with [a new name or URL](backlogs.md#when-an-endpoint-changes).",
         ),
         key("former_names", "list of texts", "none (not in Prometheus)").doc(
             "The endpoint's previous names, or its URLs while it had no name. It resumes from \

@@ -310,7 +310,7 @@ metrics! {
     RW_REFUSED = Counter "ringscrape_remote_storage_samples_refused_total" ["remote_name", "url", "cause"]
         "Samples that the receiver rejected permanently or write relabelling made too large, by cause.";
     RW_SERIES_REFUSED = Gauge "ringscrape_remote_storage_series_refused" ["remote_name", "url"]
-        "Series that are withheld because the receiver rejects them. Each is retried within 15 minutes.";
+        "Series that the receiver has refused alone, and has not accepted since. They are sent apart from the others.";
     RW_ANSWER = Gauge "ringscrape_remote_storage_last_answer" ["remote_name", "url"]
         "HTTP status of the endpoint's latest response, or 0 if the request got no response.";
     RW_DROPPED = Counter "prometheus_remote_storage_samples_dropped_total" ["remote_name", "url", "cause"]

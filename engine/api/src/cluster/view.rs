@@ -236,7 +236,7 @@ pub struct EndpointView {
     pub last_answer: Option<AnswerView>,
     /// The endpoint's latest error response since startup, if any.
     pub last_error: Option<AnswerView>,
-    /// How many series are withheld because the endpoint rejects them.
+    /// How many series the endpoint has refused alone, and not accepted since.
     pub series_refused: u64,
     /// A few examples of the rejected series.
     pub refused: Vec<RefusedView>,

@@ -36,11 +36,6 @@ pub(crate) fn labels<'a>(
     labels
 }
 
-/// Whether the canary has this label whatever series was refused.
-pub(crate) fn is_of_no_target(name: &str, endpoint: &Endpoint) -> bool {
-    matches!(name, "__name__" | AGE) || !endpoint.external_labels.get(name).is_empty()
-}
-
 /// A 1.0 request with the canary.
 pub(crate) fn request(labels: &[(&str, &str)], timestamp_ms: i64) -> Vec<u8> {
     let (mut series, mut request) = (Vec::new(), Vec::new());

@@ -109,7 +109,7 @@ impl Call {
                     // A partial success is repeated, because its count would otherwise be lost.
                     Some(200) if !super::failed::is_failure(&result) => own.taken.extend(hashes),
                     Some(200..=299 | 400 | 413 | 429) => {}
-                    Some(_) if request.attempt < 2 || outgoing.is_deferred => {}
+                    Some(_) if request.attempt < 2 || outgoing.fails_alone => {}
                     // One that hangs must not hold the others up for much of the time.
                     _ => _ = (own.addresses).insert(address, began + REST + 10 * began.elapsed()),
                 }

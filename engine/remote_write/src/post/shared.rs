@@ -6,7 +6,8 @@ use super::route::Route;
 use super::{FormReporter, Poster, PosterReply};
 use crate::queue::RequestId;
 use crate::queue::outgoing::Outgoing;
-use crate::queue::retry::{Action, RETRY_AFTER_MS_MAX, SendResult, decide};
+use crate::queue::retry::{RETRY_AFTER_MS_MAX, SendResult};
+use crate::queue::verdict::Verdict;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};
 use tokio::sync::{mpsc, watch};
@@ -98,7 +99,7 @@ async fn post(
     (shard, next): (usize, Outgoing),
     mut is_replaced: watch::Receiver<bool>,
 ) {
-    let (request, is_deferred) = (&next.request, next.is_deferred);
+    let (request, fails_alone) = (&next.request, next.fails_alone);
     let mut reply = Reply {
         to: shared.shards.get(shard),
         id: request.id,
@@ -133,7 +134,7 @@ async fn post(
     };
     let started = Instant::now();
     let result = shared.route.clone().post(next).await;
-    let load = load(&result, is_deferred);
+    let load = load(&result, fails_alone);
     if let Some(permit) = permit {
         permit.end(bytes, load, asked_pause_us(load, &result));
     }
@@ -172,24 +173,16 @@ impl Drop for Reply<'_> {
 }
 
 /// Classifies a response by what it indicates about the receiver's load.
-pub(crate) fn load(result: &SendResult, is_deferred: bool) -> Load {
-    match result {
-        SendResult::Status { code, .. } => match code {
-            200..=299 => Load::Fine,
-            // A verdict on samples is no sign of load, even if a limit on series comes as a 429.
-            _ if matches!(
-                decide(result, true),
-                Action::PartlyStored | Action::OutOfOrder | Action::Refused
-            ) =>
-            {
-                Load::Fine
-            }
-            _ if is_deferred => Load::Unknown,
-            429 => Load::Limited,
-            408 | 425 | 500.. => Load::Failing,
-            _ => Load::Unknown,
-        },
-        SendResult::TimedOut | SendResult::Failed(_) | SendResult::Unreached(_) => Load::Failing,
+pub(crate) fn load(result: &SendResult, fails_alone: bool) -> Load {
+    match (Verdict::of(result), result.status()) {
+        (_, None) => Load::Failing,
+        (_, Some(413)) => Load::Unknown,
+        // A verdict on samples is no sign of load, even if a limit on series comes as a 429.
+        (Verdict::Done | Verdict::Refused, _) => Load::Fine,
+        _ if fails_alone => Load::Unknown,
+        (_, Some(429)) => Load::Limited,
+        (_, Some(408 | 425 | 500..)) => Load::Failing,
+        _ => Load::Unknown,
     }
 }
 

@@ -8,14 +8,11 @@
 //! points, while the books count the samples in them.
 
 use super::cut::Cut;
-use super::evidence::History;
-use super::retry::SendResult;
 use crate::compress::request::{Compressor, Form, Message, uncompress};
 use crate::compress::v2::rewrite::{as_first_version, as_second_version};
 use crate::encode::merged::unmerge;
-use crate::encode::wire::get_label;
 use crate::otlp::{self, request::Points};
-use ahash::{AHashMap, AHashSet};
+use ahash::AHashSet;
 use bytes::Bytes;
 use ringscrape_model::otlp::Encoding;
 use ringscrape_wal::scrape::Position;
@@ -40,8 +37,7 @@ pub(crate) struct RecordSlice {
     pub(crate) samples: u32,
     /// Key of the record's target.
     pub(crate) target: u64,
-    /// See `Route::PUSHED` and `Route::MAY_REPEAT`.
-    pub(crate) is_pushed: bool,
+    /// See `Route::MAY_REPEAT`.
     pub(crate) may_repeat: bool,
 }
 
@@ -49,20 +45,17 @@ pub(crate) struct RecordSlice {
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Series {
     pub(crate) record: RecordSlice,
-    /// The hashes of its labels as sent, of its metric's name, and of the labels after that.
+    /// The hash of its labels as sent.
     pub(crate) hash: u64,
-    pub(crate) name: u64,
-    pub(crate) unnamed: u64,
     /// 0 for a float or a gauge. Histograms and the other types of OTLP each have a number.
     pub(crate) kind: u8,
     /// Its own timestamp, which need not be that of its scrape.
     pub(crate) timestamp_ms: i64,
-    pub(crate) samples: u32,
 }
 
 impl Series {
     pub(crate) fn has_own_time(&self) -> bool {
-        self.timestamp_ms < self.record.timestamp_ms
+        self.timestamp_ms != self.record.timestamp_ms
     }
 }
 
@@ -74,45 +67,19 @@ pub(crate) struct Span {
 }
 
 impl Span {
+    pub(crate) fn of(round: Position) -> Self {
+        Self {
+            first: round,
+            last: round,
+        }
+    }
+
     /// Whether two requests that hold these ranges of one target's log records may be in flight at
     /// once. That is safe only if both hold parts of the same single round, because different
     /// parts of a round share no series.
     pub(crate) fn may_overlap(self, other: Self) -> bool {
         self.first == self.last && self == other
     }
-}
-
-/// How samples relate to those that a receiver already has, if it has stored the rest of a request
-/// that it refused.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Default)]
-pub(crate) enum Repeat {
-    /// The samples have not been sent before.
-    #[default]
-    No,
-    /// The receiver may have the same samples.
-    Same,
-    /// The receiver may also have newer samples of the same series.
-    Older,
-}
-
-/// What an `ArrivalTest` asks about.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Scope {
-    /// Was the request stored that the series comes from?
-    Request,
-    /// Does the receiver have a newer record of the series' target?
-    Record,
-}
-
-/// Marks a single series that is sent ahead of the next payload, to learn whether the receiver has
-/// that already.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) struct ArrivalTest {
-    pub(crate) scope: Scope,
-    /// Whether the series is the scrape's own `up`.
-    pub(crate) is_up: bool,
-    /// If this is the second test, the target of the first, which was refused.
-    pub(crate) refused: Option<u64>,
 }
 
 /// What only a payload of OTLP has.
@@ -123,7 +90,7 @@ pub(crate) struct OfPoints {
     pub(crate) samples: Box<[u32]>,
 }
 
-/// The compressed body of one request. A batch has several once it is split.
+/// The compressed body of one request.
 #[derive(Debug, Clone)]
 pub(crate) struct Payload {
     pub(crate) body: Bytes,
@@ -138,27 +105,9 @@ pub(crate) struct Payload {
     /// series counts add up to `series`.
     pub(crate) slices: Vec<RecordSlice>,
     /// The position of the oldest of these records.
-    pub(crate) first: Option<Position>,
+    first: Option<Position>,
     /// Whether the body has several records' samples under one copy of a series' labels.
     pub(crate) is_merged: bool,
-    /// Whether an attempt to send the payload ended without a clear response, so the receiver may
-    /// already have the samples.
-    pub(crate) may_have_arrived: bool,
-    /// Whether it was in a refused request with later records, of which the rest may be stored.
-    pub(crate) may_be_superseded: bool,
-    /// Whether it is one sample that has gone ahead, to show if the others are too old.
-    pub(crate) is_age_test: bool,
-    pub(crate) test: Option<ArrivalTest>,
-    /// Whether the receiver has accepted a test from the payload's only record.
-    pub(crate) has_passed_test: bool,
-    /// The status with which it has failed, as it is now.
-    pub(crate) failed_with: Option<u16>,
-    /// Whether the samples have been in a refused request before.
-    pub(crate) repeat: Repeat,
-    pub(crate) history: History,
-    /// Whether it is sent in the plain form, because it has failed.
-    pub(crate) is_plain: bool,
-    pub(crate) has_tried_other_form: bool,
 }
 
 impl Payload {
@@ -176,17 +125,7 @@ impl Payload {
                 .unwrap_or(0),
             is_merged: false,
             slices,
-            may_have_arrived: false,
-            may_be_superseded: false,
-            is_age_test: false,
-            test: None,
-            has_passed_test: false,
-            failed_with: None,
-            repeat: Repeat::No,
             raw_len: 0,
-            history: History::default(),
-            is_plain: false,
-            has_tried_other_form: false,
         }
     }
 
@@ -211,9 +150,9 @@ impl Payload {
         self.slices.iter().map(|slice| slice.samples).sum()
     }
 
-    /// Whether it is a test or a step of a search.
-    pub(crate) fn is_examined(&self) -> bool {
-        self.test.is_some() || self.is_age_test || self.history.is_searched()
+    /// The position of the oldest record.
+    pub(crate) fn first(&self) -> Position {
+        self.first.expect("BUG: a payload has no record")
     }
 
     /// Compresses another request of the same form.
@@ -257,7 +196,15 @@ impl Payload {
         };
         self.is_merged &= form.message == Message::V1;
         (self.form, self.raw_len) = (form, raw.len());
-        (self.body, self.failed_with) = (compressor.compress_message(&raw, form), None);
+        self.body = compressor.compress_message(&raw, form);
+    }
+
+    /// Gives each sample its own copy of its labels.
+    pub(crate) fn unmerge(&mut self, compressor: &mut Compressor) {
+        let raw = self.raw();
+        self.body = self.compress(&raw, compressor);
+        self.raw_len = raw.len();
+        self.is_merged = false;
     }
 
     /// Describes each series, in payload order.
@@ -266,75 +213,24 @@ impl Payload {
         let mut cut = self.cut(&raw);
         let of_slice = |slice: &RecordSlice| std::iter::repeat_n(*slice, slice.series as usize);
         for record in self.slices.iter().flat_map(of_slice) {
-            let (labels, mut at) = (cut.next().unwrap_or_default(), 0);
-            let mut pairs = std::iter::from_fn(|| get_label(labels, &mut at).ok());
-            let (_, name) = pairs
-                .find(|(name, _)| *name == "__name__")
-                .unwrap_or_default();
-            let (hash, name) = (xxh3_64(labels), xxh3_64(name.as_bytes()));
-            let unnamed = xxh3_64(labels.get(at..).unwrap_or_default());
+            let hash = xxh3_64(cut.next().unwrap_or_default());
             let (kind, timestamp_ms) = cut.kind_and_time();
-            let samples = self.otlp.as_ref().map_or(1, |own| own.samples[all.len()]);
             all.push(Series {
                 record,
                 hash,
-                name,
-                unnamed,
                 kind,
                 timestamp_ms,
-                samples,
             });
         }
         all
     }
 
-    /// Like `split`, but does no work if one part is empty.
-    pub(crate) fn divide(
-        self,
-        compressor: &mut Compressor,
-        are_first: &[bool],
-    ) -> [Option<Self>; 2] {
-        match (are_first.contains(&true), are_first.contains(&false)) {
-            (false, _) => [None, Some(self)],
-            (_, false) => [Some(self), None],
-            _ => self.split(compressor, |index, _| are_first[index as usize]),
-        }
-    }
-
-    /// The part with the series for which `is_kept` returns true.
-    pub(crate) fn retain(
-        self,
-        compressor: &mut Compressor,
-        is_kept: impl FnMut(&Series) -> bool,
-    ) -> Option<Self> {
-        let are_kept = Vec::from_iter(self.list().iter().map(is_kept));
-        let [kept, _] = self.divide(compressor, &are_kept);
-        kept
-    }
-
-    /// What the samples are to a receiver that has stored them.
-    pub(crate) fn repeat_after_sending(&self) -> Repeat {
-        match self.has_a_target_twice() {
-            true => Repeat::Older,
-            false => self.repeat.max(Repeat::Same),
-        }
-    }
-
-    /// Notes a refusal, after which the receiver may have the valid samples.
-    pub(crate) fn note_refused(&mut self, result: &SendResult) {
-        // `Written` headers that count no sample prove that nothing was stored.
-        if self.series > 1 && result.written().is_none() {
-            self.repeat = self.repeat_after_sending();
-        }
-    }
-
-    /// Calls `take` with the target and the 1.0-encoded labels of each series.
-    pub(crate) fn each_labels(&self, mut take: impl FnMut(u64, &[u8])) {
+    /// Calls `take` with the 1.0-encoded labels of each series.
+    pub(crate) fn each_labels(&self, mut take: impl FnMut(&[u8])) {
         let raw = self.raw();
         let mut cut = self.cut(&raw);
-        let mut targets = self.target_of_each().into_iter();
-        while let (Some(labels), Some(target)) = (cut.next(), targets.next()) {
-            take(target, labels);
+        while let Some(labels) = cut.next() {
+            take(labels);
         }
     }
 
@@ -397,13 +293,7 @@ impl Payload {
                             ..*own
                         })
                     }),
-                    may_have_arrived: self.may_have_arrived,
-                    may_be_superseded: self.may_be_superseded,
-                    has_passed_test: self.has_passed_test,
-                    repeat: self.repeat,
                     raw_len: raw.len(),
-                    history: self.history.clone(),
-                    is_plain: self.is_plain,
                     ..Self::new(body, self.form, slices)
                 }
             })
@@ -415,56 +305,11 @@ impl Payload {
         ]
     }
 
-    /// Whether it has never been sent, and could be appended to `first`. Requests of 2.0 cannot,
-    /// because each has its own table of symbols.
-    pub(crate) fn can_join(&self, first: &Self) -> bool {
-        let is_new = self.repeat == Repeat::No
-            && !(self.is_examined()
-                || self.is_plain
-                || self.may_have_arrived
-                || self.may_be_superseded);
-        let encoding = |one: &Self| one.otlp.as_ref().map(|own| own.encoding);
-        is_new
-            && (self.form, encoding(self)) == (first.form, encoding(first))
-            && (self.otlp.is_some() || self.form.message == Message::V1)
-    }
-
-    /// Makes one payload of `parts` for which `can_join` holds.
-    pub(crate) fn join(parts: &[Self], compressor: &mut Compressor) -> Self {
-        let raw = Vec::from_iter(parts.iter().map(Self::raw)).concat();
-        let mut slices = Vec::from_iter(parts.iter().flat_map(|one| &one.slices).copied());
-        slices.dedup_by(|next, last| {
-            let is_same = next.position == last.position;
-            if is_same {
-                last.series += next.series;
-                last.samples += next.samples;
-            }
-            is_same
-        });
-        let points = parts.iter().flat_map(|one| &one.otlp);
-        let samples = points.flat_map(|own| &own.samples).copied().collect();
-        Self {
-            otlp: parts[0]
-                .otlp
-                .as_deref()
-                .map(|own| Box::new(OfPoints { samples, ..*own })),
-            raw_len: raw.len(),
-            ..Self::new(parts[0].compress(&raw, compressor), parts[0].form, slices)
-        }
-    }
-
     /// The distinct keys of the payload's targets, in order of first appearance.
     pub(crate) fn targets(&self) -> Vec<u64> {
         let mut seen = AHashSet::with_capacity(self.slices.len());
         let keys = self.slices.iter().map(|slice| slice.target);
         keys.filter(|key| seen.insert(*key)).collect()
-    }
-
-    /// The position of each target's first record.
-    pub(crate) fn first_records(&self) -> AHashSet<Position> {
-        let mut seen = AHashSet::new();
-        let firsts = self.slices.iter().filter(|one| seen.insert(one.target));
-        firsts.map(|one| one.position).collect()
     }
 
     /// The earliest `RecordSlice::logged_ms`.
@@ -476,49 +321,17 @@ impl Payload {
             .unwrap_or(0)
     }
 
-    /// Whether it has a later round of some target than `other` has.
-    pub(crate) fn overtakes(&self, other: &Self) -> bool {
-        let latest = AHashMap::from_iter(self.slices.iter().map(|one| (one.target, one.round)));
-        (other.slices.iter()).any(|one| latest.get(&one.target) > Some(&one.round))
-    }
-
-    /// Whether the payload has several records of one target.
-    pub(crate) fn has_a_target_twice(&self) -> bool {
-        self.targets().len() < self.slices.len()
-    }
-
-    /// The target key of each series, in payload order.
-    pub(crate) fn target_of_each(&self) -> Vec<u64> {
-        let of_slice =
-            |slice: &RecordSlice| std::iter::repeat_n(slice.target, slice.series as usize);
-        self.slices.iter().flat_map(of_slice).collect()
-    }
-
     /// Splits the payload between log records: the record parts for which `in_first` returns true,
     /// and the rest.
     pub(crate) fn split_slices(
-        self,
+        &self,
         compressor: &mut Compressor,
         in_first: impl Fn(&RecordSlice) -> bool,
     ) -> [Option<Self>; 2] {
         let of_slice =
             |slice: &RecordSlice| std::iter::repeat_n(in_first(slice), slice.series as usize);
         let are_first: Vec<bool> = self.slices.iter().flat_map(of_slice).collect();
-        self.divide(compressor, &are_first)
-    }
-
-    /// Splits the payload in half. The second half is `None` if there is only one series.
-    pub(crate) fn halve(&self, compressor: &mut Compressor) -> [Option<Self>; 2] {
-        let middle = self.series.div_ceil(2);
-        self.split(compressor, |index, _| index < middle)
-    }
-
-    /// Splits the payload in half by number of log records, without cutting through a record. The
-    /// second half is `None` if the payload has samples of only one record.
-    pub(crate) fn halve_between_slices(&self, compressor: &mut Compressor) -> [Option<Self>; 2] {
-        let first = &self.slices[..self.slices.len().div_ceil(2)];
-        let middle: u32 = first.iter().map(|slice| slice.series).sum();
-        self.split(compressor, |index, _| index < middle)
+        self.split(compressor, |index, _| are_first[index as usize])
     }
 }
 
@@ -558,29 +371,19 @@ mod tests {
         assert_eq!(whole.series, 9);
         whole.transform(Form::v1(Compression::Zstd), &mut compressor);
 
-        let [Some(a), Some(b)] = whole.halve(&mut compressor) else {
+        let [Some(a), Some(b)] = whole.split(&mut compressor, |index, _| index < 5) else {
             panic!("two halves")
         };
         assert_eq!([a.raw(), b.raw()].concat(), raw);
         assert_eq!(a.slices, [slice(0, 2), slice(5, 3)]);
         assert_eq!(b.slices, [slice(9, 4)]);
 
-        let [Some(a), Some(b)] = whole.halve_between_slices(&mut compressor) else {
-            panic!("two halves")
-        };
-        assert_eq!((a.slices.len(), b.slices.len()), (2, 1));
-        let [Some(same), None] = b.halve_between_slices(&mut compressor) else {
-            panic!("one slice cannot be cut between slices")
-        };
-        assert_eq!(same.raw(), b.raw());
-
         let [Some(even), Some(odd)] = whole.split(&mut compressor, |index, _| index % 2 == 0)
         else {
             panic!("two parts")
         };
-        let [Some(odd_targets), Some(other)] = whole
-            .clone()
-            .split_slices(&mut compressor, |one| one.target % 2 == 1)
+        let [Some(odd_targets), Some(other)] =
+            whole.split_slices(&mut compressor, |one| one.target % 2 == 1)
         else {
             panic!("targets of both kinds")
         };

@@ -2,33 +2,27 @@
 //!
 //! Samples must arrive in order, and a target's previous owner may still have unsent ones. So a
 //! fence closes the log for some targets from a position on, until it is opened tenant by tenant.
-//! It stays closed for single targets and series that the other log has deferred.
+//! It stays closed for single targets that are late in the other log.
 
 use super::EVERY_TARGET;
 use super::fronts::CURRENT_MS;
 use ringscrape_wal::scrape::Position;
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 
 /// Begins the entry in a list of lacking tenants that has the keys of single targets instead. No
 /// tenant's id has this character.
 const TARGETS: char = '#';
-/// In that entry, it stands between a target's key and the label hash of one series.
+/// Release 0.2.0 may follow a key with this and the hash of one series. The whole target waits.
 const SERIES: char = '.';
 
-/// The position from which single series wait, by target key and label hash.
-pub(super) type HeldSeries = BTreeMap<(u64, u64), Position>;
-
-/// The entry for these targets and series, unless there are none.
-pub(super) fn targets_entry(keys: &[u64], series: &[(u64, u64)]) -> Option<String> {
-    let keys = keys.iter().map(|key| format!("{TARGETS}{key:x}"));
-    let series = series
-        .iter()
-        .map(|(key, hash)| format!("{TARGETS}{key:x}{SERIES}{hash:x}"));
-    Some(String::from_iter(keys.chain(series))).filter(|entry| !entry.is_empty())
+/// The entry for these targets, unless there are none.
+pub(super) fn targets_entry<'a>(keys: impl IntoIterator<Item = &'a u64>) -> Option<String> {
+    let keys = keys.into_iter().map(|key| format!("{TARGETS}{key:x}"));
+    Some(String::from_iter(keys)).filter(|entry| !entry.is_empty())
 }
 
-fn number(word: &str) -> Option<u64> {
-    u64::from_str_radix(word, 16).ok()
+fn target_in(word: &str) -> Option<u64> {
+    u64::from_str_radix(word.split(SERIES).next()?, 16).ok()
 }
 
 pub(super) fn is_tenant(entry: &str) -> bool {
@@ -39,8 +33,6 @@ pub(super) fn is_tenant(entry: &str) -> bool {
 #[derive(Debug, Default)]
 pub(super) struct Fences {
     all: Vec<Fence>,
-    /// What remains of each fence for single series, and their `targets_entry`.
-    series: BTreeMap<u64, (HeldSeries, String)>,
     /// Whether another log is being read than the one that the fences are in.
     pub(super) is_suspended: bool,
 }
@@ -55,7 +47,7 @@ pub(super) struct Fence {
     pub(super) tenants: Option<BTreeSet<Box<str>>>,
     /// The time of the oldest sample that it waits for, if known.
     pub(super) awaited_ms: Option<i64>,
-    /// Set if it is what remains of a fence for deferred targets: their `targets_entry`.
+    /// Set if it is what remains of a fence for late targets: their `targets_entry`.
     pub(super) entry: Option<String>,
 }
 
@@ -100,22 +92,8 @@ impl Fences {
         let (lacking, entries): (Vec<&str>, Vec<&str>) =
             lacking.iter().partition(|one| is_tenant(one));
         let own = || self.all.iter().filter(|one| one.id == id);
-        let words = || entries.iter().flat_map(|entry| entry.split(TARGETS));
-        let (before, _) = self.series.remove(&id).unwrap_or_default();
-        let mut series = HeldSeries::from_iter(words().filter_map(|word| {
-            let (key, hash) = word.split_once(SERIES)?;
-            let (key, hash) = (number(key)?, number(hash)?);
-            let from = own().find(|one| one.is_for(key)).map(|one| &one.from);
-            Some(((key, hash), *from.or(before.get(&(key, hash)))?))
-        }));
-        let keys = BTreeSet::from_iter(words().filter_map(number));
-        series.extend(
-            before
-                .into_iter()
-                .filter(|((key, _), _)| keys.contains(key)),
-        );
-        let entry = targets_entry(&[], &Vec::from_iter(series.keys().copied()));
-        self.series.extend(entry.map(|entry| (id, (series, entry))));
+        let words = entries.iter().flat_map(|entry| entry.split(TARGETS));
+        let keys = BTreeSet::from_iter(words.filter_map(target_in));
         let keys = Vec::from_iter(
             keys.into_iter()
                 .filter(|key| own().any(|one| one.is_for(*key))),
@@ -126,7 +104,7 @@ impl Fences {
         });
         let rest = own()
             .next()
-            .zip(targets_entry(&keys, &[]))
+            .zip(targets_entry(&keys))
             .map(|(whole, entry)| Fence {
                 targets: keys.into(),
                 tenants: None,
@@ -142,22 +120,6 @@ impl Fences {
         }
         self.all.extend(rest);
         has_changed
-    }
-
-    pub(super) fn held_series(&self) -> HeldSeries {
-        // The earliest fence for a series comes last, and counts.
-        let all = self.series.values().rev().filter(|_| !self.is_suspended);
-        all.flat_map(|(series, _)| series.clone()).collect()
-    }
-
-    /// The entries of the held series whose targets have moved on, perhaps without a record here.
-    pub(super) fn series_awaited(&self, end: Position, asker: Asker<'_>) -> Vec<&str> {
-        let awaited = self.series.iter().filter(|(id, (series, _))| {
-            series.iter().any(|((key, _), from)| {
-                asker.waits_for(**id, *from < end) && !(asker.is_here)(*key)
-            })
-        });
-        awaited.map(|(_, (_, entry))| entry.as_str()).collect()
     }
 
     pub(super) fn with_id(&mut self, id: u64) -> impl Iterator<Item = &mut Fence> {

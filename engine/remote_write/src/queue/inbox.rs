@@ -3,6 +3,7 @@
 use super::read_point::ReadPoint;
 use crate::encode::positions;
 use crate::read::ahead::record_bytes;
+use ringscrape_wal::scrape::Position;
 use ringscrape_wal::tail::Entry;
 use std::collections::VecDeque;
 
@@ -26,6 +27,12 @@ pub(super) struct Inbox {
 impl Inbox {
     pub(super) fn first(&self) -> Option<&Entry> {
         self.records.front()
+    }
+
+    /// The target and the position of each record.
+    pub(super) fn records(&self) -> impl Iterator<Item = (u64, Position)> {
+        let entries = self.records.iter();
+        entries.map(|entry| (entry.scrape.target.key, entry.position))
     }
 
     pub(super) fn samples(&self) -> u64 {

@@ -2,8 +2,8 @@
 //!
 //! A *lane* is a cursor with a selector. The *head* is the foremost lane, and selects all targets.
 //! A record that it may not take splits off a lane that stays behind: at a fence until that opens,
-//! or for want of memory. A lane that is free reads the log again, and merges with the head when it
-//! gets there.
+//! while its target is held, or for want of memory. A lane that is free reads the log again, and
+//! merges with the head when it gets there.
 //!
 //! **A record is taken by the last of the lanes that select it.** So each is taken once, and those
 //! of a target in order, however fences overlap.
@@ -37,6 +37,14 @@ impl Record {
             timestamp_ms: entry.scrape.timestamp_ms,
         }
     }
+
+    pub(super) fn outlined(outline: &Outline) -> Self {
+        Self {
+            target: outline.target.key,
+            position: outline.position,
+            timestamp_ms: outline.timestamp_ms,
+        }
+    }
 }
 
 #[derive(Debug)]
@@ -57,17 +65,37 @@ impl Lane {
         };
         self.next <= record.position && self.targets.as_ref().is_none_or(has)
     }
+
+    fn is_empty(&self) -> bool {
+        self.targets.as_ref().is_some_and(BTreeMap::is_empty)
+    }
+
+    /// Ends the selection of a target by name, and leaps over what only that was read for.
+    fn leave_out(&mut self, target: u64) {
+        if let Some(targets) = &mut self.targets
+            && targets.remove(&target).is_some()
+            && targets.values().all(|from| *from > self.next)
+            && let Some(next) = targets.values().min()
+        {
+            self.next = *next;
+            self.timestamp_ms = None;
+        }
+    }
 }
 
 /// The lanes behind a stream's head. Usually there are none.
 #[derive(Debug, Default)]
-pub(super) struct Lanes(Vec<Lane>);
+pub(super) struct Lanes {
+    all: Vec<Lane>,
+    /// The lanes of held targets, by their keys. Each stands at its first record.
+    held: BTreeMap<u64, Record>,
+}
 
 impl Lanes {
     /// Whether the head takes this record. If a fence holds it back, a lane stays there.
     #[inline]
     pub(super) fn head_takes(&mut self, record: Record, gate: Gate<'_>) -> bool {
-        if self.0.iter().any(|lane| lane.selects(record)) {
+        if self.select(record) {
             return false;
         }
         let Some(fence) = gate.holding(record.target, record.position) else {
@@ -82,7 +110,11 @@ impl Lanes {
 
     /// Whether the free lanes take this record, which is the next one that they come to.
     pub(super) fn free_take(&mut self, record: Record, gate: Gate<'_>) -> bool {
-        let mut selecting = self.0.iter().filter(|lane| lane.selects(record)).peekable();
+        let mut selecting = self
+            .all
+            .iter()
+            .filter(|lane| lane.selects(record))
+            .peekable();
         if selecting.peek().is_none() || selecting.any(|lane| lane.fence.is_some()) {
             return false;
         }
@@ -99,9 +131,37 @@ impl Lanes {
         false
     }
 
+    /// Whether a record that has been taken stays in the log after all. The lane of a held target
+    /// has it then, which begins here if the target `is_held`.
+    #[inline]
+    pub(super) fn holds(&mut self, record: Record, is_held: bool) -> bool {
+        let first = self.held.get(&record.target);
+        if first.is_some_and(|first| first.position <= record.position) {
+            return true;
+        }
+        if is_held {
+            self.held.insert(record.target, record);
+            self.free().for_each(|lane| lane.leave_out(record.target));
+            self.all.retain(|lane| !lane.is_empty());
+        }
+        is_held
+    }
+
+    /// Frees the lane of a target that is no longer held.
+    pub(super) fn free_target(&mut self, target: u64) {
+        if let Some(first) = self.held.remove(&target) {
+            self.split_target(first, None);
+        }
+    }
+
+    /// Whether any lane selects this record.
+    pub(super) fn select(&self, record: Record) -> bool {
+        self.all.iter().any(|lane| lane.selects(record))
+    }
+
     /// Leaves the records of all targets from `next` on to a new lane.
     pub(super) fn split_all(&mut self, next: Position, ms: Option<i64>, fence: Option<u64>) {
-        self.0.push(Lane {
+        self.all.push(Lane {
             targets: None,
             next,
             timestamp_ms: ms,
@@ -113,7 +173,7 @@ impl Lanes {
     /// else to a free one.
     pub(super) fn split_target(&mut self, record: Record, fence: Option<u64>) {
         let (position, timestamp_ms) = (record.position, Some(record.timestamp_ms));
-        for lane in self.0.iter_mut().filter(|lane| lane.fence == fence) {
+        for lane in self.all.iter_mut().filter(|lane| lane.fence == fence) {
             let Some(targets) = &mut lane.targets else {
                 continue;
             };
@@ -126,7 +186,7 @@ impl Lanes {
             *from = position.min(*from);
             return;
         }
-        self.0.push(Lane {
+        self.all.push(Lane {
             targets: Some([(record.target, position)].into()),
             next: position,
             timestamp_ms,
@@ -135,7 +195,7 @@ impl Lanes {
     }
 
     fn free(&mut self) -> impl Iterator<Item = &mut Lane> {
-        self.0.iter_mut().filter(|lane| lane.fence.is_none())
+        self.all.iter_mut().filter(|lane| lane.fence.is_none())
     }
 
     /// Notes that the log has been read from `behind` up to `to`, for all free lanes on the way.
@@ -147,71 +207,101 @@ impl Lanes {
 
     /// Merges the free lanes that have reached the `head` with it.
     pub(super) fn merge(&mut self, head: Position) {
-        (self.0).retain(|lane| lane.fence.is_some() || lane.next < head);
+        self.all
+            .retain(|lane| lane.fence.is_some() || lane.next < head);
     }
 
     /// Frees the lanes whose fences have opened.
     pub(super) fn release(&mut self, gate: Gate<'_>) {
-        for lane in &mut self.0 {
+        for lane in &mut self.all {
             (lane.fence).take_if(|id| gate.closed().all(|fence| fence.id != *id));
         }
     }
 
     /// Changes all positions. `change` must keep their order.
     pub(super) fn map_positions(&mut self, change: impl Fn(Position) -> Position) {
-        for Lane { targets, next, .. } in &mut self.0 {
+        for Lane { targets, next, .. } in &mut self.all {
             let froms = targets.iter_mut().flat_map(BTreeMap::values_mut);
             froms.chain([next]).for_each(|at| *at = change(*at));
+        }
+        for first in self.held.values_mut() {
+            first.position = change(first.position);
         }
     }
 
     /// Where the log has to be read again, for the last of the free lanes.
     pub(super) fn behind(&self) -> Option<Position> {
-        let free = self.0.iter().filter(|lane| lane.fence.is_none());
+        let free = self.all.iter().filter(|lane| lane.fence.is_none());
         free.map(|lane| lane.next).min()
     }
 
     /// The position of the last lane.
     pub(super) fn oldest(&self) -> Option<Position> {
-        self.0.iter().map(|lane| lane.next).min()
+        let lanes = self.all.iter().map(|lane| lane.next);
+        lanes.chain(self.oldest_held()).min()
+    }
+
+    pub(super) fn oldest_held(&self) -> Option<Position> {
+        self.held.values().map(|first| first.position).min()
+    }
+
+    /// Where each target goes on, in the lanes that wait at fences or else in all others. `None`
+    /// stands for all targets.
+    pub(super) fn places(&self, at_fences: bool) -> Vec<(Option<u64>, Position)> {
+        let held = self.held.values().filter(|_| !at_fences);
+        let mut places = Vec::from_iter(held.map(|first| (Some(first.target), first.position)));
+        for lane in self
+            .all
+            .iter()
+            .filter(|lane| lane.fence.is_some() == at_fences)
+        {
+            let place = |(key, from): (&u64, &Position)| (Some(*key), lane.next.max(*from));
+            match &lane.targets {
+                Some(targets) => places.extend(targets.iter().map(place)),
+                None => places.push((None, lane.next)),
+            }
+        }
+        places
     }
 
     /// The time at which the last lane is, of those that wait at fences or else of the free ones.
-    pub(super) fn oldest_ms(&self, are_held: bool) -> Option<i64> {
-        let lanes = self.0.iter().filter(|it| it.fence.is_some() == are_held);
+    pub(super) fn oldest_ms(&self, at_fences: bool) -> Option<i64> {
+        let lanes = self.all.iter().filter(|it| it.fence.is_some() == at_fences);
         lanes.filter_map(|lane| lane.timestamp_ms).min()
     }
 
     /// Whether the last of the free lanes has yet to meet its first record.
     pub(super) fn has_unknown_time(&self) -> bool {
-        let free = self.0.iter().filter(|lane| lane.fence.is_none());
+        let free = self.all.iter().filter(|lane| lane.fence.is_none());
         (free.min_by_key(|lane| lane.next)).is_some_and(|lane| lane.timestamp_ms.is_none())
     }
 
     /// Whether a lane selects all targets, so that the head would take nothing.
     pub(super) fn select_all(&self) -> bool {
-        self.0.iter().any(|lane| lane.targets.is_none())
+        self.all.iter().any(|lane| lane.targets.is_none())
     }
 
     /// Each lane's position and targets; `None` for all targets.
     pub(super) fn each(&self) -> impl Iterator<Item = (Position, Option<Vec<u64>>)> {
         let keys = |lane: &Lane| (lane.targets.as_ref()).map(|all| all.keys().copied().collect());
-        self.0.iter().map(move |lane| (lane.next, keys(lane)))
+        self.all.iter().map(move |lane| (lane.next, keys(lane)))
     }
 
-    /// Leaves the records of `targets` from `next` on to a new, free lane.
-    pub(super) fn split_targets(&mut self, targets: impl Iterator<Item = u64>, next: Position) {
-        self.0.push(Lane {
-            targets: Some(targets.map(|target| (target, next)).collect()),
-            next,
-            timestamp_ms: None,
-            fence: None,
-        });
+    /// Leaves the records of each target from its position on to a new, free lane.
+    pub(super) fn split_targets(&mut self, targets: BTreeMap<u64, Position>) {
+        if let Some(next) = targets.values().min().copied() {
+            self.all.push(Lane {
+                targets: Some(targets),
+                next,
+                timestamp_ms: None,
+                fence: None,
+            });
+        }
     }
 
     /// The targets that lanes select by name.
     pub(super) fn targets(&self) -> impl Iterator<Item = u64> {
-        let named = self.0.iter().flat_map(|lane| &lane.targets);
+        let named = self.all.iter().flat_map(|lane| &lane.targets);
         named.flat_map(|targets| targets.keys().copied())
     }
 }

@@ -18,8 +18,9 @@
 //! A batch is full at `samples_per_send_max` samples or near 4 MB uncompressed. Otherwise it closes
 //! `batch_send_deadline_ms` after its first sample, or after 200 ms if it holds 64 KiB or the rest
 //! of a scrape; with 64 KiB that a full batch has left over, after 500 ms. It closes at once if no
-//! scrape is due before then. It keeps filling until another request is allowed and none of its
-//! targets is in flight.
+//! scrape is due before then. With several shards, small batches close at common multiples of the
+//! deadline instead. A batch keeps filling until another request is allowed and none of its targets
+//! is in flight.
 //!
 //! A record that is too large for one batch is cut into slices, which may be in flight together.
 //! So may the pushed records in one of their target's `rounds`.
@@ -30,7 +31,6 @@ pub(crate) mod books;
 pub(crate) mod causes;
 pub(crate) mod cut;
 pub(crate) mod endpoint;
-mod evidence;
 mod fences;
 mod fronts;
 mod inbox;
@@ -43,7 +43,6 @@ mod read_point;
 mod reader;
 pub(crate) mod receivers;
 mod replicas;
-mod resume;
 pub(crate) mod retry;
 mod rounds;
 mod routing_reports;
@@ -52,6 +51,7 @@ mod shard_queue;
 pub(crate) mod stats;
 mod step;
 mod stream;
+pub(crate) mod verdict;
 
 pub use notice::Notice;
 pub use sender::{RefusedSeries, RequestId};
@@ -88,7 +88,7 @@ pub struct QueueOptions {
     /// The log position at which this process started writing. No earlier process can have sent the
     /// records after it.
     pub run_start: Position,
-    /// This shard's rate limit for requests that bisect a refused request to find the offending
+    /// This shard's rate limit for requests that divide a refused request to find the offending
     /// series: the endpoint's limit divided by the number of shards.
     pub isolation_requests_per_s: f64,
 }
@@ -104,7 +104,7 @@ pub struct Request {
     pub form: Form,
     /// The number of earlier attempts with these samples. Sent as `Retry-Attempt` unless it is 0.
     pub attempt: u32,
-    /// The number of samples in the request; 0 for a metadata request or an empty one.
+    /// The number of samples in the request; 0 for a metadata request.
     pub samples: u32,
     /// Whether the receiver is known to accept this protocol version and compression.
     pub is_form_known: bool,

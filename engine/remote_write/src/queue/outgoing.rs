@@ -9,7 +9,7 @@ pub struct Outgoing {
     /// The value of the tenant header, if the endpoint has `tenant`.
     pub tenant: Option<Box<str>>,
     /// Whether its series have failed while others passed, so that a failure says nothing of load.
-    pub is_deferred: bool,
+    pub fails_alone: bool,
     /// What is posted.
     pub request: Request,
 }
@@ -41,7 +41,7 @@ impl Outgoing {
         }
         Self {
             tenant,
-            is_deferred: false,
+            fails_alone: false,
             request,
         }
     }

@@ -23,15 +23,16 @@ impl Rate {
         (self.0.fetch_add(cost_us, Relaxed) + cost_us) / 1_000
     }
 
-    /// Charges one of `per_s` requests if the limit allows it, or if it `is_granted` anyway.
-    /// Returns whether it may be sent.
-    pub(super) fn admit(&self, is_granted: bool, per_s: f64, now_ms: u64) -> bool {
-        let now_us = now_ms * 1_000;
-        let charge = |used_us: u64| {
-            let from_us = used_us.clamp(now_us.saturating_sub(BURST_US), now_us + BURST_US);
-            (is_granted || used_us <= now_us).then_some(from_us + (1e6 / per_s) as u64)
-        };
-        self.0.fetch_update(Relaxed, Relaxed, charge).is_ok()
+    /// Charges one of `per_s` requests.
+    pub(super) fn spend_request(&self, per_s: f64, now_ms: u64) {
+        let earliest_us = (now_ms * 1_000).saturating_sub(BURST_US);
+        self.0.fetch_max(earliest_us, Relaxed);
+        self.0.fetch_add((1e6 / per_s.max(1.0)) as u64, Relaxed);
+    }
+
+    /// The monotonic time from which the next request may be sent.
+    pub(super) fn free_ms(&self) -> u64 {
+        self.0.load(Relaxed) / 1_000
     }
 }
 
@@ -40,15 +41,15 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_shard_gets_the_requests_that_the_others_leave() {
-        for (others_every_ms, expected) in [(100_000, 1_100), (20, 600)] {
-            let rate = Rate::default();
-            let sent = (50_001..60_000_u64).filter(|now_ms| {
-                assert!(now_ms % others_every_ms > 0 || rate.admit(true, 100.0, *now_ms));
-                rate.admit(false, 100.0, *now_ms)
-            });
-            assert!(sent.count().abs_diff(expected) <= 2);
+    fn searches_get_their_rate_and_a_second_of_burst() {
+        let (rate, mut sent) = (Rate::default(), 0);
+        for now_ms in 50_000..60_000 {
+            while rate.free_ms() <= now_ms {
+                rate.spend_request(100.0, now_ms);
+                sent += 1;
+            }
         }
+        assert_eq!(sent, 1_100);
     }
 
     #[test]

@@ -62,6 +62,11 @@ impl Downstream<'_, '_> {
         !self.batcher.open().is_full() || self.batcher.close(self.sender, self.now, self.out)
     }
 
+    /// Whether this record stays in the log because its target is held.
+    fn holds(&self, lanes: &mut Lanes, record: Record) -> bool {
+        lanes.holds(record, self.sender.flow().holds_back(record.target))
+    }
+
     fn add(&mut self, entry: &Entry, taken: u32) -> (ReadPoint, u32) {
         self.batcher.add(entry, taken, self.sender, self.now)
     }
@@ -137,15 +142,11 @@ impl Reader {
             {
                 // Its record's bytes have been read and verified, but not decoded.
                 samples_left = samples_left.saturating_sub(outline.samples / 64);
-                let record = Record {
-                    target: outline.target.key,
-                    position: outline.position,
-                    timestamp_ms: outline.timestamp_ms,
-                };
+                let record = Record::outlined(&outline);
                 match lanes.head_takes(record, gate) {
                     true if self.stops_at(record, to.step) => {}
-                    true => self.read_ahead(outline, None, to),
-                    false => self.read = ReadPoint::at(outline.end),
+                    true if !to.holds(lanes, record) => self.read_ahead(outline, None, to),
+                    _ => self.read = ReadPoint::at(outline.end),
                 }
                 continue;
             }
@@ -178,6 +179,13 @@ impl Reader {
                     self.read = ReadPoint::at(entry.end);
                 }
                 Next::Record(entry) if self.stops_at(Record::of(&entry), to.step) => {}
+                // The limit comes first. If an outage holds all targets, the head then stays near
+                // them, and can merge the rest of the backlog.
+                Next::Record(entry)
+                    if !self.is_within_record() && to.holds(lanes, Record::of(&entry)) =>
+                {
+                    self.read = ReadPoint::at(entry.end);
+                }
                 Next::Record(entry) if self.is_backlog(&entry, lanes, to) => {
                     // Reading a sample takes a fraction of the time of encoding it.
                     samples_left = samples_left.saturating_sub(entry.scrape.layout.len / 8);
@@ -238,6 +246,14 @@ impl Reader {
             if at_ms.is_some_and(|at_ms| to.step.stops(at_ms)) {
                 return Filled::Ahead;
             }
+            // Late targets are usually few, and may be hours behind.
+            if to.sender.flow().has_late()
+                && let Some(outline) = section.outline(None, from)
+                && !lanes.select(Record::outlined(&outline))
+            {
+                lanes.move_to(outline.end, Some(outline.timestamp_ms));
+                continue;
+            }
             let entry = match section.next(from) {
                 Next::Record(entry) => entry,
                 Next::Skip { next } => {
@@ -247,13 +263,25 @@ impl Reader {
                 Next::Pending | Next::End => return Filled::Pending,
             };
             let (mut read, mut work) = (ReadPoint::at(entry.end), 1);
-            if lanes.free_take(Record::of(&entry), gate) {
-                if !to.step.admits(entry.scrape.timestamp_ms) {
-                    lanes.move_to(entry.position, Some(entry.scrape.timestamp_ms));
-                    return Filled::Ahead;
+            let record = Record::of(&entry);
+            let begun = self
+                .begun
+                .iter()
+                .position(|it| it.position() == entry.position);
+            if lanes.free_take(record, gate) && (begun.is_some() || !to.holds(lanes, record)) {
+                // A target that catches up always has more, and must not make the head's records
+                // wait for its previous request.
+                let is_in_the_way = to.sender.flow().is_late(record.target)
+                    && !to.batcher.could_send(&entry, to.sender);
+                if is_in_the_way || !to.step.admits(record.timestamp_ms) {
+                    lanes.move_to(record.position, Some(record.timestamp_ms));
+                    return if is_in_the_way {
+                        Filled::NoRoom
+                    } else {
+                        Filled::Ahead
+                    };
                 }
-                let is_its = |begun: &mut ReadPoint| begun.position() == entry.position;
-                let begun = self.begun.extract_if(.., is_its).next();
+                let begun = begun.map(|index| self.begun.remove(index));
                 let taken = begun.map_or(0, |begun| begun.samples_taken_of(entry.position));
                 (read, work) = to.add(&entry, taken);
                 work = work.max(10);

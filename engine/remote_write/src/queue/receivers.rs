@@ -1,7 +1,7 @@
 //! The table of what is known about the error responses of particular receivers.
 //!
-//! Remote write 1.0 does not say whether a refused request was stored in part. The table only saves
-//! requests and names causes: the queue loses no valid sample to a receiver that is missing here.
+//! Remote write 1.0 does not say whether a refused request was stored in part. The table saves requests
+//! and names causes. It also has the few 500s that no repeat can mend.
 
 use crate::queue::causes::Cause;
 
@@ -12,6 +12,10 @@ pub(crate) enum Stored {
     Nothing,
     /// It has stored them.
     TheRest,
+    /// It has stored all samples, and objects only to their metadata.
+    AllSamples,
+    /// It has passed the request on, to a store that may also have been down.
+    Unknown,
 }
 
 /// How a response is recognised.
@@ -54,8 +58,17 @@ const fn stores_the_rest(sign: Sign, cause: Cause, number: Number) -> KnownError
     }
 }
 
+const fn refuses(sign: Sign, stored: Stored) -> KnownError {
+    KnownError {
+        sign,
+        stored,
+        cause: Cause::Refused,
+        number: Number::Absent,
+    }
+}
+
 /// The first row that matches applies.
-static KNOWN: [KnownError; 8] = [
+static KNOWN: [KnownError; 11] = [
     // Thanos. Source: pkg/receive/writer_errors.go.
     stores_the_rest(
         Sign::Status(
@@ -146,6 +159,19 @@ static KNOWN: [KnownError; 8] = [
         Cause::Refused,
         Number::Absent,
     ),
+    // Cortex checks metadata after the series, and names only the first error. Source:
+    // pkg/distributor/distributor.go, `Push`.
+    refuses(
+        Sign::Begins(&["metadata '", "metadata missing metric name"]),
+        Stored::AllSamples,
+    ),
+    // The OpenTelemetry Collector. Source: consumer/consumererror/permanent.go.
+    refuses(Sign::Status(500, &["Permanent error"]), Stored::Unknown),
+    // Prometheus without the feature. Source: storage/interface.go.
+    refuses(
+        Sign::Status(500, &["native histograms are disabled"]),
+        Stored::Nothing,
+    ),
     // Prometheus with remote write 1.0. Source: storage/remote/write_handler.go.
     KnownError {
         sign: Sign::Begins(&[
@@ -165,11 +191,12 @@ pub(crate) fn known_error(code: u16, text: &str) -> Option<&'static KnownError> 
     let has_any = |parts: &[&str]| parts.iter().any(|part| text.contains(part));
     let matches = |row: &&KnownError| match row.sign {
         Sign::Status(status, parts) => code == status && has_any(parts),
+        _ if code / 100 != 4 => false,
         // Cortex also names the tenant in a 429 that refuses the whole request.
         Sign::Begins(starts) => code != 429 && starts.iter().any(|start| text.starts_with(start)),
         Sign::Contains(parts) => has_any(parts),
     };
-    KNOWN.iter().find(matches).filter(|_| code / 100 == 4)
+    KNOWN.iter().find(matches)
 }
 
 /// Whether an HA tracker has discarded the request, because it has elected another replica.

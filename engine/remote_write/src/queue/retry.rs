@@ -1,9 +1,10 @@
 //! Retry policy for remote write: maps each response to an action, such as retrying or splitting.
 //!
 //! Status codes follow the Prometheus remote write specifications, with two differences: data that
-//! the receiver may accept later is not dropped, and a rejected request is bisected to find the
-//! offending samples.
+//! the receiver may accept later is not dropped, and a rejected request is divided to save its valid
+//! samples.
 
+use crate::compress::request::{Form, Message};
 use crate::queue::receivers::{Stored, is_deduplicated, known_error};
 use std::time::UNIX_EPOCH;
 
@@ -66,6 +67,14 @@ impl SendResult {
             .is_some_and(|code| is_deduplicated(code, self.text()))
     }
 
+    /// Whether the receiver has read a request in this `form` as an empty 1.0 message.
+    pub(crate) fn has_ignored(&self, form: Form) -> bool {
+        matches!(self.status(), Some(200..=299))
+            && form.message == Message::V2
+            && self.written().is_none()
+            && !self.is_deduplicated()
+    }
+
     /// Whether the request has failed in a way that leaves open if it was stored.
     pub(crate) fn is_unclear(&self) -> bool {
         match self {
@@ -108,8 +117,8 @@ pub enum Action {
         /// The `Retry-After` delay, capped at `RETRY_AFTER_MS_MAX`.
         retry_after_ms: Option<u64>,
     },
-    /// The URL, the credentials or the protocol is wrong: send again after a long pause and
-    /// tell the operator.
+    /// The URL, the credentials or the protocol is wrong: send again after a pause and tell the
+    /// operator.
     ConfigFault,
     /// The request is too large: split it in half, and send smaller requests from now on.
     TooLarge,
@@ -121,7 +130,7 @@ pub enum Action {
     RateLimited,
 }
 
-/// The pause before retrying after a response that indicates a configuration error.
+/// The least time that queues wait for each other after an error, such as one of the configuration.
 pub const CONFIG_FAULT_PAUSE_MS: u64 = 30_000;
 /// Upper limit on `Retry-After`, so that a mistyped value cannot stop sending for a day.
 pub const RETRY_AFTER_MS_MAX: u64 = 10 * 60_000;
@@ -143,8 +152,10 @@ pub fn decide(result: &SendResult, retry_on_http_429: bool) -> Action {
     let retry = Action::Retry {
         retry_after_ms: retry_after_ms.map(|delay_ms| delay_ms.min(RETRY_AFTER_MS_MAX)),
     };
-    let stored_the_rest =
-        || known_error(*code, reason).is_some_and(|known| known.stored == Stored::TheRest);
+    let stored_the_rest = || {
+        let stored = known_error(*code, reason).map(|known| known.stored);
+        matches!(stored, Some(Stored::TheRest | Stored::AllSamples))
+    };
     match code {
         200..=299 => Action::Done,
         429 if stored_the_rest() => Action::PartlyStored,
@@ -179,6 +190,11 @@ pub fn is_out_of_order(reason: &str) -> bool {
 /// Whether the response body says that samples are too old, which they can be on first arrival.
 pub(crate) fn is_about_age(reason: &str) -> bool {
     has_any(reason, &["too old", "too-old", "out of bounds"])
+}
+
+/// Whether the response body says that the receiver has the same or newer samples of a series.
+pub(crate) fn is_about_order(reason: &str) -> bool {
+    is_out_of_order(reason) && !is_about_age(reason)
 }
 
 fn has_any(reason: &str, texts: &[&str]) -> bool {

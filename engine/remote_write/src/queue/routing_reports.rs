@@ -1,4 +1,4 @@
-//! Defines what a queue tells the operator about `tenant`, `fresh_first` and deferred series.
+//! Defines what a queue tells the operator about `tenant`, `fresh_first` and held targets.
 
 use super::stats::LastAnswer;
 use ringscrape_model::routing::TENANT_ID_RULE;
@@ -58,8 +58,8 @@ pub enum Event {
         /// One of their targets.
         target: Arc<Target>,
     },
-    /// This series keeps failing while other requests pass.
-    Deferred(super::RefusedSeries),
+    /// This series keeps failing while other requests pass, so its target is held.
+    Held(super::RefusedSeries),
     /// New samples now go first.
     FreshFirst {
         /// The backlog's age.

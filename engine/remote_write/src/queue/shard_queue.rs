@@ -93,7 +93,8 @@ impl ShardQueue {
             is_here,
             ..Asker::FOR_ALL
         };
-        self.0.lacking(end, at_end, asker).is_some()
+        let lacking = self.0.lacking(end, at_end, asker);
+        lacking.is_some_and(|entries| entries.is_empty())
     }
 
     /// Whether any target's records are held back for a handover.
@@ -157,24 +158,12 @@ impl ShardQueue {
         self.0.batch_bytes()
     }
 
-    #[cfg(test)]
-    pub(crate) fn is_deferred(&self, id: RequestId) -> bool {
-        self.0.is_deferred(id)
-    }
-
-    /// Lets it defer series, as the engine's queues do.
-    #[cfg(test)]
-    pub(crate) fn deferring(mut self) -> Self {
-        self.0.allow_deferring();
-        self
-    }
-
     /// Returns the queue's counters and gauges.
     pub fn stats(&self) -> QueueStats {
         self.0.stats()
     }
 
-    /// Some of the series that are left out because the receiver refuses them.
+    /// Some of the series that the receiver refuses.
     pub fn refused_series(&self) -> Vec<RefusedSeries> {
         self.0.refused_series()
     }

@@ -7,11 +7,10 @@ use std::sync::Arc;
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 #[repr(usize)]
 pub enum DropCause {
-    /// The receiver refused this particular series or sample, as found by bisecting the request.
+    /// The receiver refused these samples, or a small request that had them.
     Refused = 0,
-    /// The samples were in a refused request that was not bisected, so it is unknown which of them
-    /// were at fault. Either the receiver stores the valid ones without saying how many there are,
-    /// or the search for the offending series had reached its limits.
+    /// The samples were in a request of which the receiver has stored the valid ones, without
+    /// saying how many there are.
     BudgetSpent = 1,
     /// A 429 while `retry_on_http_429` is off.
     RateLimited = 2,
@@ -144,7 +143,7 @@ pub struct QueueStats {
     /// Newest timestamp of an acknowledged request, Unix ms; 0 before the first.
     pub timestamp_ms_highest_sent: i64,
 
-    /// Gauge: series that are left out, because the receiver refuses them.
+    /// Gauge: series that the receiver has refused alone, and not accepted since.
     pub series_refused: u64,
     /// Gauge: samples read from the log and not acknowledged.
     pub samples_pending: u64,

@@ -120,6 +120,8 @@ pub(super) struct Stream {
     /// Whether it took none of the due records at its last turn.
     pub(super) is_blocked: bool,
     pub(super) is_failing: bool,
+    /// Whether it could not send new records.
+    pub(super) is_stuck: bool,
     /// Whether the reader that is under way reads for its free lanes.
     pub(super) is_along: bool,
 }
@@ -142,6 +144,7 @@ impl Stream {
             wake_at_ms: 0,
             is_blocked: false,
             is_failing: false,
+            is_stuck: false,
             is_along: false,
         }
     }
@@ -178,29 +181,50 @@ impl Stream {
         all.into_iter().flatten().min()
     }
 
-    /// The position of the oldest unacknowledged record before the head, apart from those held
-    /// back.
-    pub(super) fn oldest_unheld(&self) -> Option<Position> {
-        (self.oldest_taken().into_iter().chain(self.lanes.behind())).min()
-    }
-
-    pub(super) fn oldest(&self) -> Option<Position> {
+    /// The position of the oldest unacknowledged record before the head, apart from those at fences.
+    pub(super) fn oldest_unfenced(&self) -> Option<Position> {
         let all = [
-            self.oldest_unheld(),
-            self.lanes.oldest(),
-            self.sending().deferred.oldest(),
+            self.oldest_taken(),
+            self.lanes.behind(),
+            self.lanes.oldest_held(),
         ];
         all.into_iter().flatten().min()
     }
 
-    /// The position before which all but deferred series are acknowledged.
-    pub(super) fn low_water_of_head(&self, dealt: Position) -> Position {
-        let all = [self.oldest_unheld(), self.lanes.oldest()];
-        all.into_iter()
-            .flatten()
-            .fold(self.head(dealt), Position::min)
+    pub(super) fn oldest(&self) -> Option<Position> {
+        self.oldest_taken()
+            .into_iter()
+            .chain(self.lanes.oldest())
+            .min()
     }
 
+    /// The places of which `oldest_unfenced` is the least, each with its target if it has only one.
+    pub(super) fn unfenced_places(&self) -> impl Iterator<Item = (Option<u64>, Position)> {
+        let open = self.open().into_iter().flat_map(OpenBatch::records);
+        let taken = self
+            .sending()
+            .records()
+            .chain(open)
+            .chain(self.inbox.records());
+        let ahead = self.reader.as_ref().and_then(|own| own.ahead().since());
+        taken
+            .map(|(target, position)| (Some(target), position))
+            .chain(ahead.map(|position| (None, position)))
+            .chain(self.lanes.places(false))
+    }
+
+    /// Like `oldest_unfenced`, without the late targets.
+    pub(super) fn oldest_flowing(&self) -> Option<Position> {
+        let flow = self.sending();
+        if !flow.has_late() {
+            return self.oldest_unfenced();
+        }
+        let places = self.unfenced_places();
+        let flowing = places.filter(|(target, _)| !target.is_some_and(|key| flow.is_late(key)));
+        flowing.map(|(_, position)| position).min()
+    }
+
+    /// The time of the oldest record that neither waits at a fence nor is left behind.
     pub(super) fn oldest_unheld_ms(&self) -> Option<i64> {
         let all = [
             self.sending().oldest_ms(),
@@ -208,7 +232,6 @@ impl Stream {
             self.reader.as_ref().and_then(|own| own.ahead().oldest_ms()),
             self.inbox.oldest().map(|entry| entry.scrape.timestamp_ms),
             self.lanes.oldest_ms(false),
-            self.sending().deferred.front_ms(),
             self.step.waits_at_ms,
         ];
         all.into_iter().flatten().min()
@@ -220,18 +243,22 @@ impl Stream {
         held.chain(self.oldest_unheld_ms()).min()
     }
 
-    /// Like `oldest_ms`, with all deferred series.
+    /// Like `oldest_ms`, with the targets that are left behind.
     pub(super) fn oldest_pending_ms(&self) -> Option<i64> {
         self.oldest_ms()
             .into_iter()
-            .chain(self.sending().deferred.oldest_ms())
+            .chain(self.sending().oldest_pending_ms())
             .min()
     }
 
     /// The time of the oldest record for which other queues are to wait. Those at fences count,
-    /// because a fence opens only some time after the older samples have been sent.
+    /// because a fence opens only some time after the older samples have been sent. So do held
+    /// targets, until `fronts` gives them up.
     pub(super) fn front_ms(&self) -> Option<i64> {
-        let all = self.oldest_ms().into_iter().chain(self.step.head_ms);
+        let all = self
+            .oldest_pending_ms()
+            .into_iter()
+            .chain(self.step.head_ms);
         all.min()
     }
 
@@ -244,7 +271,13 @@ impl Stream {
         let tried = tried_ms.zip(limit);
         self.batches.closed.tries.canary_ms =
             tried.and_then(|(at_ms, limit)| self.step.canary_for(at_ms, limit.until_ms));
-        self.step.is_ahead = beyond_ms != tried_ms && !self.lanes.has_unknown_time();
+        self.step.is_ahead = beyond_ms != tried_ms
+            && !self.lanes.has_unknown_time()
+            && self
+                .sending()
+                .oldest_pending_ms()
+                .as_ref()
+                .is_none_or(is_beyond);
         if std::mem::replace(&mut self.step.limit_ms, limit_ms) != limit_ms {
             self.step.waits_at_ms = None;
             self.wake();
@@ -271,6 +304,17 @@ impl Stream {
     pub(super) fn wake(&mut self) {
         (self.wake_at_ms, self.is_blocked) = (0, false);
         self.is_failing = self.sending().is_retrying();
+        self.is_stuck = self.sending().is_stuck();
+        self.free_lanes();
+    }
+
+    /// Frees the lanes of the held targets whose pieces have ended. Returns whether there were any.
+    fn free_lanes(&mut self) -> bool {
+        let freed = self.batches.closed.take_freed();
+        for target in &freed {
+            self.lanes.free_target(*target);
+        }
+        !freed.is_empty()
     }
 
     /// Follows records that the log has written again after a disk failure.
@@ -305,9 +349,11 @@ impl Stream {
             };
             own.fill(section, lanes, gate, to)
         };
-        (self.batches).enter(pipeline, |pipeline| {
+        let mut polled = self.batches.enter(pipeline, |pipeline| {
             pipeline.poll(now, out, &mut self.step, fill)
-        })
+        });
+        polled.more |= self.free_lanes();
+        polled
     }
 
     /// Sends what is due, and then one batch from the inbox, if its records `are_due` and it may be

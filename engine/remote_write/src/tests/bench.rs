@@ -96,7 +96,7 @@ pub(super) fn expected_series(scrape: &Scrape) -> impl Iterator<Item = TimeSerie
     })
 }
 
-pub(super) fn status(code: u16, reason: &str) -> SendResult {
+pub(crate) fn status(code: u16, reason: &str) -> SendResult {
     retry_after(code, reason, None)
 }
 
@@ -110,7 +110,7 @@ pub(super) fn retry_after(code: u16, reason: &str, retry_after_ms: Option<u64>) 
 }
 
 /// A response of a 2.0 receiver.
-pub(super) fn written(code: u16, reason: &str, samples: u64) -> SendResult {
+pub(crate) fn written(code: u16, reason: &str, samples: u64) -> SendResult {
     SendResult::Status {
         code,
         retry_after_ms: None,
@@ -161,7 +161,7 @@ impl Bench {
         let mut options = queue_options(endpoint, (log.end(), log.end()), log.end());
         options.isolation_requests_per_s = requests_per_s;
         Self {
-            queue: ShardQueue::new(options, now_of(START_MS)).deferring(),
+            queue: ShardQueue::new(options, now_of(START_MS)),
             log,
             now_ms: START_MS,
             polled: Polled::default(),

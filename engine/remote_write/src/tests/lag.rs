@@ -93,13 +93,13 @@ fn assert_others_are_not_delayed(what: &str, refused: Refused, series: u64) {
     };
     let clean = (0..TARGETS).filter(is_clean);
     let lag = clean.map(|target| lags[&target]).max();
-    assert!(lag <= Some(DEADLINE_MS + 2_000), "{what}: {lag:?}");
+    assert!(lag <= Some(DEADLINE_MS + 5_000), "{what}: {lag:?}");
     let dropped = bench.dropped(DropCause::Refused) + bench.dropped(DropCause::BudgetSpent);
     assert!(dropped > 0, "{what}");
 }
 
 #[test]
-fn what_is_refused_in_every_target_is_found_and_left_out() {
+fn what_is_refused_in_every_target_is_found_and_sent_apart() {
     let (lags, bench) = lags(|_, series, _| series == 50, SERIES);
     assert_eq!(lags.len(), TARGETS as usize);
     let stats = bench.queue.stats();

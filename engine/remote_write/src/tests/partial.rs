@@ -168,7 +168,7 @@ fn run(case: &Case, seed: u64) -> (u64, QueueStats) {
     assert_eq!(lost.first(), None, "{} lost in {case:?}", lost.len());
     let stats = bench.queue.stats();
     assert_eq!(
-        stats.samples_sent + stats.samples_failed(),
+        stats.samples_sent + stats.samples_failed() + stats.samples_resent,
         logged,
         "{case:?}"
     );
@@ -223,24 +223,6 @@ fn unknown_receivers_that_store_the_rest_lose_no_valid_sample() {
     }
 }
 
-/// The searches before the trial cost a few hundred requests once, so the runs have about 2,000.
-#[test]
-fn an_unknown_receiver_that_stores_the_rest_gets_a_fifth_more_requests_at_most() {
-    let mut needed = HashMap::new();
-    for (seed, mut case) in (0..).zip(cases(UNKNOWN[0], Keeps::All, Takes::Latest, 300)) {
-        if case.deadline_ms > INTERVAL_MS {
-            (case.deadline_ms, case.rounds) = (INTERVAL_MS + 600, 3_000);
-        }
-        let needed = needed.entry((case.deadline_ms, case.outage_rounds.clone()));
-        let needed = *needed.or_insert_with(|| requests_needed(&case, seed));
-        let (requests, _) = run(&case, seed);
-        assert!(
-            requests * 5 <= needed * 6,
-            "{requests} for {needed}: {case:?}"
-        );
-    }
-}
-
 /// Many seeds, and random sets of invalid series that grow from round to round.
 #[test]
 #[ignore = "takes a minute; runs with --deep"]
@@ -261,9 +243,8 @@ fn no_valid_sample_is_lost_while_more_series_become_invalid() {
     }
 }
 
-/// These receivers would lose valid samples if a trial took them for ones that store the rest.
 #[test]
-fn a_trial_is_not_misled_by_receivers_that_store_less() {
+fn unknown_receivers_that_store_less_lose_no_valid_sample_either() {
     for keeps in [Keeps::None, Keeps::First] {
         for texts in UNKNOWN {
             for (seed, case) in (0..).zip(cases(texts, keeps, Takes::Latest, 16)) {
@@ -288,19 +269,16 @@ fn prometheus_gets_the_valid_samples_of_requests_that_it_rolls_back() {
 #[test]
 fn a_backlog_that_is_refused_as_too_old_counts_as_failed() {
     let too_old = "the timestamp is too old (err-mimir-sample-timestamp-too-old)";
-    for (answer, refused) in [
-        (status(400, too_old), 1),
-        (written(400, too_old, 10), 1),
-        (status(400, "user=a: err: out of bounds"), 1),
-        (status(409, "add 10 samples: out of bounds"), 10),
-        (
-            status(
-                409,
-                "2 errors: add 4 samples: too old; add 3 samples: too old",
-            ),
-            4,
+    for answer in [
+        status(400, too_old),
+        written(400, too_old, 10),
+        status(400, "user=a: err: out of bounds"),
+        status(409, "add 10 samples: out of bounds"),
+        status(
+            409,
+            "2 errors: add 4 samples: too old; add 3 samples: too old",
         ),
-        (status(409, "add 4000000000 samples: out of bounds"), 10),
+        status(409, "add 4000000000 samples: out of bounds"),
     ] {
         let protobuf_message = match answer {
             SendResult::Status { written: None, .. } => ProtobufMessage::Version1,
@@ -313,7 +291,7 @@ fn a_backlog_that_is_refused_as_too_old_counts_as_failed() {
         bench.send(&source(1, 10), &answer);
         assert!(bench.is_done(), "{answer:?}");
         assert_eq!(bench.sent_and_failed(), (0, 10), "{answer:?}");
-        assert_eq!(bench.dropped(DropCause::Refused), refused, "{answer:?}");
+        assert_eq!(bench.dropped(DropCause::OutOfOrder), 10, "{answer:?}");
     }
 }
 

@@ -28,7 +28,8 @@ fn forms(bench: &mut Bench, codes: &[u16]) -> String {
         if bench.is_done() {
             bench.scrape(&source(1, 10));
         }
-        let request = bench.after_ms(1_000).remove(0);
+        bench.now_ms += 1_000;
+        let request = bench.poll_with(1).remove(0);
         let result = if *code == 200 {
             written(200, "", 10)
         } else {
@@ -121,17 +122,22 @@ fn a_request_that_keeps_failing_becomes_what_prometheus_sends_and_later_ones_do_
         let (mut bench, target) = (Bench::new(auto(endpoint())), source(1, 10_000));
         let shape = |request: &Request| (request.samples, request.form.compression);
         bench.send(&target, &failure);
-        let second = bench.after_ms(100).remove(0);
+        let next = |bench: &mut Bench| {
+            bench.now_ms += 100;
+            bench.poll_with(1).remove(0)
+        };
+        let second = next(&mut bench);
         bench.answer(&second, &failure);
-        let mut third = bench.after_ms(100).remove(0);
-        if failure.status() == Some(500) {
+        let mut third = next(&mut bench);
+        if matches!(failure.status(), Some(403 | 500)) {
             // The second attempt has only asked about zstd.
             bench.answer(&third, &failure);
-            third = bench.after_ms(100).remove(0);
+            third = next(&mut bench);
         }
         assert_eq!(shape(&third), (2_000, Compression::Snappy), "{failure:?}");
         bench.answer(&third, &status(204, ""));
-        assert_eq!(bench.run(|_| status(204, "")), 1);
+        // A 403 has also divided it.
+        assert!(bench.run(|_| status(204, "")) <= 2, "{failure:?}");
         bench.scrape(&target);
         assert_eq!(shape(&bench.one()), (10_000, Compression::Zstd));
     }
@@ -173,7 +179,7 @@ fn a_reload_applies_to_a_request_that_is_stuck() {
     let mut bench = Bench::new(auto(endpoint()));
     bench.send(&source(1, 10_000), &status(503, ""));
     bench.queue.reconfigure(version_2().into(), bench.now());
-    let request = bench.one();
+    let request = bench.poll_with(1).remove(0);
     assert_eq!(request.form, Form::v2(Compression::Snappy));
     assert_eq!(decode_body(&request.body).series.len(), 10);
 }
@@ -181,7 +187,7 @@ fn a_reload_applies_to_a_request_that_is_stuck() {
 #[test]
 fn no_recovery_is_reported_while_a_request_is_stuck() {
     let mut bench = Bench::new(small());
-    bench.send(&source(1, 10), &status(500, ""));
+    bench.send(&source(1, 10), &status(503, ""));
     bench.send(&source(2, 10), &status(204, ""));
     assert!(!bench.queue.take_notices().contains(&Notice::Recovered));
     bench.run(|_| status(204, ""));

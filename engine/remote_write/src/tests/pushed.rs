@@ -130,7 +130,7 @@ fn series_that_a_rule_makes_one_are_not_in_flight_together() {
 }
 
 #[test]
-fn a_series_that_keeps_failing_waits_alone_and_nothing_is_sent_twice() {
+fn a_sender_whose_series_keeps_failing_waits_and_nothing_is_sent_twice() {
     // With few series, the failing one has a record to itself.
     for series in [4, 80] {
         let (mut bench, source) = (Bench::new(small()), source(0, series as usize));
@@ -139,7 +139,7 @@ fn a_series_that_keeps_failing_waits_alone_and_nothing_is_sent_twice() {
             ..Receiver::default()
         };
         bench.log.is_pushed = true;
-        for (fails, sent) in [(true, 10 * (series - 1)), (false, 20 * series)] {
+        for (fails, sent) in [(true, 0..series), (false, 20 * series..20 * series + 1)] {
             for _ in 0..10 {
                 bench.scrape(&source);
                 bench.run_for(15_000, |request| {
@@ -150,8 +150,8 @@ fn a_series_that_keeps_failing_waits_alone_and_nothing_is_sent_twice() {
                     }
                 });
             }
-            assert_eq!(bench.sent_and_failed(), (sent, 0));
+            assert!(sent.contains(&bench.sent_and_failed().0));
         }
-        assert!(bench.is_done());
+        assert!(bench.is_done() && bench.sent_and_failed().1 == 0);
     }
 }

@@ -204,22 +204,21 @@ fn a_failure_is_retried_for_ever_with_growing_pauses() {
 }
 
 #[test]
-fn an_accepted_retry_shortens_the_pauses_of_the_others_unless_they_were_limited() {
+fn an_accepted_retry_shortens_the_pauses_of_the_others() {
     let mut bench = Bench::new(small());
-    for key in 0..3 {
+    for key in 0..2 {
         bench.scrape(&source(key, 10));
     }
     let mut requests = bench.poll();
-    // The first request goes on to a pause of 960 ms, and the second is limited for as long.
+    // Both go on to a pause of 960 ms.
     for pause_ms in [30, 60, 120, 240, 480] {
-        for (request, code) in requests.iter().zip([503, 429, 503]) {
-            bench.answer(request, &status(code, ""));
+        for request in &requests {
+            bench.answer(request, &status(503, ""));
         }
         requests = bench.after_ms(pause_ms);
     }
-    let [failed, limited, retried] = requests.try_into().unwrap();
+    let [failed, retried] = requests.try_into().unwrap();
     bench.answer(&failed, &status(503, ""));
-    bench.answer(&limited, &status(429, ""));
     let failed_ms = bench.now_ms;
 
     // A request that never failed says nothing of those that did.
@@ -234,13 +233,31 @@ fn an_accepted_retry_shortens_the_pauses_of_the_others_unless_they_were_limited(
 
     // The pause still grows, in case the fault is in the request.
     bench.answer(&again, &status(503, ""));
-    assert!(bench.after_ms(929).is_empty());
-    assert_eq!(bench.after_ms(1)[0].body, limited.body);
+    assert!(bench.poll().is_empty());
     assert_eq!(bench.polled.wake_at_ms, Some(failed_ms + 30 + 1_920));
 }
 
 #[test]
-fn retry_after_and_configuration_faults_hold_everything_back() {
+fn no_younger_request_takes_the_turn_of_one_that_has_met_a_busy_store() {
+    for code in [429, 500] {
+        let mut bench = Bench::new(small());
+        bench.send(&source(0, 10), &status(code, ""));
+        bench.scrape(&source(1, 10));
+        assert!(bench.after_ms(29).is_empty());
+        // One error may be chance, so the first repeat has company.
+        let [oldest, younger] = bench.after_ms(1).try_into().unwrap();
+        bench.answer(&oldest, &status(code, ""));
+        bench.answer(&younger, &status(code, ""));
+        assert!(bench.after_ms(59).is_empty());
+        let [again] = bench.after_ms(1).try_into().unwrap();
+        assert_eq!(again.body, oldest.body);
+        bench.answer(&again, &status(204, ""));
+        assert_eq!(bench.one().body, younger.body);
+    }
+}
+
+#[test]
+fn retry_after_holds_everything_back_and_a_configuration_fault_is_reported() {
     let mut bench = Bench::new(small());
     bench.send(&source(0, 10), &retry_after(503, "", Some(20_000)));
     bench.scrape(&source(1, 10));
@@ -253,16 +270,12 @@ fn retry_after_and_configuration_faults_hold_everything_back() {
     };
     assert_eq!(bench.queue.take_notices(), [retrying]);
 
-    // A fault of the configuration gets its long pause once it has lasted.
-    bench.now_ms += 300_000;
     bench.answer(&requests[0], &status(401, "who\nare you"));
-    assert!(bench.after_ms(29_999).is_empty());
     let notice = Notice::ConfigFault {
         code: 401,
         reason: "who are you".to_owned(),
     };
     assert_eq!(bench.queue.take_notices(), [notice]);
-    assert_eq!(bench.after_ms(1).len(), 1);
     assert_eq!(bench.queue.stats().config_faults, 1);
 }
 
@@ -378,12 +391,12 @@ fn one_poll_does_a_bounded_amount_of_work() {
 #[test]
 fn new_settings_end_the_pause_of_a_configuration_fault() {
     let mut bench = Bench::new(small());
-    bench.send(&source(1, 10), &status(403, ""));
-    let again = bench.after_ms(300_000).remove(0);
-    bench.answer(&again, &status(403, ""));
+    bench.scrape(&source(1, 1));
+    bench.run_for(300_000, |_| status(403, ""));
+    while bench.run_for(100, |_| status(403, "")) == 0 {}
     assert!(bench.after_ms(1_000).is_empty());
     bench.queue.reconfigure(Arc::new(small()), bench.now());
-    assert_eq!(bench.one().attempt, 2);
+    assert!(bench.one().attempt > 1);
 }
 
 #[test]

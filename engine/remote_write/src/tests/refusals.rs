@@ -25,8 +25,8 @@ fn a_413_makes_requests_smaller_until_a_single_series_is_too_large() {
     let mut bench = Bench::new(small());
     bench.scrape(&source(1, 10));
     let count = bench.run(accepting(3));
-    // The requests have 10, 5, 3, 2, 3 and 2 series.
-    assert_eq!(count, 6);
+    // The requests have 10, twice 5, and then 3, 2, 3 and 2 series.
+    assert_eq!(count, 7);
     let stats = bench.queue.stats();
     assert_eq!((stats.samples_sent, stats.samples_failed()), (10, 0));
     assert!(stats.samples_per_send <= 5, "{}", stats.samples_per_send);
@@ -58,8 +58,8 @@ fn requests_fit_after_one_was_too_large_and_grow_again() {
     let receiver = accepting(300);
     bench.queue.flush();
     bench.scrape(&source(1, 1_000));
-    // The requests have 1000, 500, and then four times 250 series.
-    assert_eq!(bench.run(receiver), 6);
+    // The requests have 1000, twice 500, and then four times 250 series.
+    assert_eq!(bench.run(receiver), 7);
     bench.scrape(&source(2, 1_000));
     let second = bench.run(receiver);
     assert!((4..8).contains(&second), "{second}");
@@ -83,8 +83,8 @@ fn halving_finds_the_refused_series_and_remembers_it() {
     bench.queue.flush();
     bench.scrape(&big);
     let first = bench.run(receiver);
-    // Ten halvings, and a witness between two refusals of the series.
-    assert!(first <= 21 + 2, "{first}");
+    // Ten halvings.
+    assert!(first <= 21, "{first}");
     assert_eq!(bench.queue.stats().samples_sent, 999);
     assert_eq!(bench.dropped(DropCause::Refused), 1);
     let notices = bench.queue.take_notices();
@@ -94,16 +94,15 @@ fn halving_finds_the_refused_series_and_remembers_it() {
     assert_eq!(series, "{__name__=\"m777\", target=\"t1\"}");
     assert_eq!(answer, "400: label value too long");
 
-    // The refused series is now left out of normal requests. It is retried in a request of its own:
-    // first with the next scrape, then once a minute.
-    for (pause_ms, requests) in [(0, 2), (1_000, 1), (30_000, 1), (30_000, 2), (60_000, 2)] {
+    // From now on the refused series goes in a request of its own.
+    for pause_ms in [0, 1_000, 30_000, 30_000, 60_000] {
         bench.now_ms += pause_ms;
         bench.scrape(&big);
-        assert_eq!(bench.run(receiver), requests, "{pause_ms}");
+        assert_eq!(bench.run(receiver), 2, "{pause_ms}");
     }
     assert_eq!(bench.queue.stats().samples_sent, 6 * 999);
     assert_eq!(bench.dropped(DropCause::Refused), 6);
-    assert_eq!(bench.queue.refused_series()[0].times, 4);
+    assert_eq!(bench.queue.refused_series()[0].times, 6);
 
     // Once the series is accepted, it is sent with the others again.
     bench.now_ms += 15 * 60_000;
@@ -138,7 +137,7 @@ fn a_refused_series_is_tried_again_in_whichever_slice_it_is() {
 }
 
 #[test]
-fn neither_time_nor_a_reload_lets_a_sample_overtake_a_probe() {
+fn neither_time_nor_a_reload_lets_a_sample_overtake_a_suspect() {
     let (mut bench, large) = after_a_refusal("m3");
     let mut unanswered = 0;
     for round in 0..3 {
@@ -166,12 +165,9 @@ fn what_the_budget_of_halving_leaves_is_dropped_and_counted() {
     bench.scrape(&source(1, 10_000));
     bench.queue.flush();
     let count = bench.run(|_| status(400, "out of order sample"));
-    let (single, whole) = (
-        bench.dropped(DropCause::OutOfOrder),
-        bench.dropped(DropCause::BudgetSpent),
-    );
-    assert_eq!(single + whole, 10_000);
-    assert!(whole > 0 && count < 64 + 30, "{count}");
+    assert_eq!(bench.dropped(DropCause::OutOfOrder), 10_000);
+    // It is cut into five for free, and a search for what is out of order gets half of the credit.
+    assert!(count <= 2 * 5 + 2 * 64, "{count}");
     assert_eq!(bench.queue.stats().samples_failed(), 10_000);
     assert_eq!(bench.queue.cursor().0, bench.log.end());
 }
@@ -190,9 +186,8 @@ fn the_search_is_limited_in_requests_a_second() {
             bench.answer(&request, &status(400, "out of order sample"));
         }
     }
-    // The rate limit on requests that search for refused series allows a burst of 5, and then 5 per
-    // second.
-    assert!((10..=16).contains(&count), "{count}");
+    // The cut into five is free. The limit on the rest allows a burst of 5, and then 5 a second.
+    assert!((15..=22).contains(&count), "{count}");
 }
 
 #[test]
@@ -212,8 +207,8 @@ fn mimir_is_believed_that_it_stored_the_rest() {
     let count = bench.run(|_| status(400, "too old (err-mimir-sample-timestamp-too-old)"));
     assert_eq!(count, 1);
     assert_eq!(bench.queue.stats().requests_partly_stored, 1);
-    // Mimir does not say how many samples it refused, so one is counted.
-    assert_eq!(bench.dropped(DropCause::Refused), 1);
+    // Mimir does not say how many samples it refused, and all may be too old.
+    assert_eq!(bench.dropped(DropCause::OutOfOrder), 10);
     let notices = bench.queue.take_notices();
     assert!(
         matches!(&notices[..], [Notice::NotWritten { samples: 1, .. }]),

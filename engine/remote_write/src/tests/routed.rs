@@ -267,7 +267,8 @@ fn refusing_and_hanging_tenants_hold_up_no_other_and_alone_have_positions() {
     let deadline_ms = world.endpoint.queue.batch_send_deadline_ms;
     let ages = world.stored.values().flatten().map(|(_, age_ms)| *age_ms);
     assert!(ages.max() < Some(deadline_ms + 2_000));
-    assert_eq!((world.stored.len(), world.saved.1.len()), (88, 12 + 1));
+    // One more part is that of the other tenants, and one that of the target which 401 holds.
+    assert_eq!((world.stored.len(), world.saved.1.len()), (88, 12 + 2));
     assert_eq!(world.log.1, 700, "the log is read once");
     assert_eq!(world.metadata.len(), 88);
     let is_own = |(tenant, family): &(String, String)| *family == format!("of_{tenant}");

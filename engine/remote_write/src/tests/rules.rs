@@ -52,17 +52,13 @@ fn repeated_samples(endpoint: Endpoint, refusal: &SendResult) -> u32 {
     repeated
 }
 
-/// "Remote Write Senders MUST NOT retry write requests on HTTP 4xx responses other than 429." The
-/// documented deviation is one sample, which proves that the error is about samples.
+/// "Remote Write Senders MUST NOT retry write requests on HTTP 4xx responses other than 429."
 #[test]
 fn no_request_is_repeated_after_a_4xx_that_is_about_its_samples() {
-    for code in [400, 406, 409, 412, 418, 422, 451] {
-        assert_eq!(repeated_samples(small(), &status(code, "no")), 1, "{code}");
-        assert_eq!(
-            repeated_samples(version_2(), &written(code, "", 0)),
-            1,
-            "{code}"
-        );
+    for code in [400, 409, 422] {
+        assert_eq!(repeated_samples(small(), &status(code, "no")), 0, "{code}");
+        let refusal = written(code, "", 0);
+        assert_eq!(repeated_samples(version_2(), &refusal), 0, "{code}");
     }
 }
 
@@ -70,7 +66,7 @@ fn no_request_is_repeated_after_a_4xx_that_is_about_its_samples() {
 /// samples are not at fault, and an operator can fix the cause.
 #[test]
 fn errors_of_address_credentials_and_timing_are_retried() {
-    for code in [401, 402, 403, 404, 405, 407, 408, 410, 425] {
+    for code in [401, 402, 403, 404, 405, 406, 407, 408, 410, 425, 451] {
         assert!(repeated(small(), &status(code, "no")) > 0, "{code}");
     }
 }
@@ -161,7 +157,7 @@ fn texts_do_not_decide() {
     for reason in ["", "try again", "please retry later", "503"] {
         assert_eq!(
             repeated_samples(small(), &status(400, reason)),
-            1,
+            0,
             "{reason}"
         );
     }

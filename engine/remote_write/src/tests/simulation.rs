@@ -46,7 +46,7 @@ impl Receiver {
         }
         let mut new = Stored::new();
         for series in request {
-            // A log may end with poisoned samples, for which there is no other witness.
+            // A log may end with poisoned samples, after which only a canary can pass.
             if series.labels[0].1 == crate::encode::canary::NAME && !self.poisoned.is_empty() {
                 assert_eq!(series.samples[0].0, ringscrape_wal::scrape::STALE_NAN_BITS);
                 continue;
@@ -476,7 +476,7 @@ fn what_had_arrived_is_not_taken_for_lost() {
 /// With this seed, a batch that is split after a restart still holds a sample of a series that the
 /// receiver has already refused.
 #[test]
-fn a_probe_waits_for_older_samples_of_its_series() {
+fn a_suspect_waits_for_older_samples_of_its_series() {
     simulate(6_708_633_649_828_910_823).expect("everything arrives");
 }
 

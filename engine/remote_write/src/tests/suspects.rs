@@ -5,47 +5,52 @@ use super::decode::TimeSeries;
 use super::model::endpoint;
 use crate::SendResult;
 
-/// Scrapes once, with a receiver that refuses the first 100 series. Returns the samples accepted.
-fn scrape_once(bench: &mut Bench, target: &Source) -> u64 {
+/// Scrapes once, with a receiver that refuses ten of eleven series up to the number `last`. Returns
+/// the samples accepted, and the requests.
+fn scrape_once(bench: &mut Bench, target: &Source, last: u32) -> (u64, usize) {
     let before = bench.queue.stats().samples_sent;
-    let is_invalid = |one: &TimeSeries| name(one)[1..].parse::<u32>().is_ok_and(|n| n < 100);
+    let is_invalid = |one: &TimeSeries| {
+        let number = name(one)[1..].parse::<u32>();
+        number.is_ok_and(|number| number <= last && number % 11 > 0)
+    };
     bench.scrape(target);
-    bench.run(|series| {
-        status(
-            if series.iter().any(is_invalid) {
-                400
-            } else {
-                204
-            },
-            "",
-        )
+    let requests = bench.run(|series| match series.iter().any(is_invalid) {
+        true => status(400, ""),
+        false => status(204, ""),
     });
-    bench.queue.stats().samples_sent - before
+    (bench.queue.stats().samples_sent - before, requests)
 }
 
 /// A queue whose search has used up its credit before it reached the target's valid series.
 fn with_suspects(target: &Source) -> Bench {
     let mut bench = Bench::with_search(endpoint(), 1_000.0);
     bench.queue.flush();
-    assert!(scrape_once(&mut bench, target) < 5, "only witnesses pass");
+    assert!(scrape_once(&mut bench, target, 219).0 < 20);
     bench
 }
 
 #[test]
-fn valid_suspects_are_found_with_the_credit_of_one_request_a_scrape() {
-    let (target, healthy) = (source(1, 120), source(2, 1));
+fn valid_suspects_are_found_with_the_credit_of_other_requests_and_a_search_in_five_minutes() {
+    let (target, healthy) = (source(1, 220), source(2, 1));
     let mut bench = with_suspects(&target);
-    let is_complete = (0..300).any(|_| {
-        bench.scrape(&healthy);
-        bench.run(|_| status(204, ""));
-        scrape_once(&mut bench, &target) == 20
-    });
-    assert!(is_complete);
+    let mut requests = Vec::new();
+    for round in 0..240 {
+        for _ in 0..5 {
+            bench.now_ms += 3_000;
+            bench.send(&healthy, &status(204, ""));
+        }
+        let last = if round < 200 { 219 } else { 10 };
+        requests.push(scrape_once(&mut bench, &target, last).1);
+    }
+    assert_eq!(scrape_once(&mut bench, &target, 10).0, 210);
+    // Between the searches, a scrape has one request for each kind of suspect and one for the rest.
+    let searches = requests.iter().filter(|count| **count > 3).count();
+    assert!(searches <= 240 / 8, "{requests:?}");
 }
 
 #[test]
 fn the_samples_of_targets_with_suspects_wait_in_the_log_during_an_outage() {
-    let mut bench = with_suspects(&source(1, 120));
+    let mut bench = with_suspects(&source(1, 220));
     let (large, mut rng) = (source(1, 1_000), Rng(1));
     for _ in 0..250 {
         let value = || f64::from_bits(rng.below(1 << 62));
@@ -58,5 +63,5 @@ fn the_samples_of_targets_with_suspects_wait_in_the_log_during_an_outage() {
     assert!(bytes < 3 << 19, "{bytes}");
     let before = bench.queue.stats().samples_sent;
     bench.run(|_| status(204, ""));
-    assert!(bench.queue.stats().samples_sent - before >= 250 * 900);
+    assert!(bench.queue.stats().samples_sent - before >= 250 * 780);
 }

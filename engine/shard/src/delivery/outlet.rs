@@ -203,10 +203,8 @@ impl Outlet {
             && !site.is_flushing
             && queue.has_read_all();
         if self.ledger.is_due(has_read_all, now.monotonic_ms) {
-            let mut books = Books::of(&self.stats(), &self.routing_stats(now));
-            books.pending -= queue.deferred_before(log.begin().segment);
             let standing = Standing {
-                books,
+                books: Books::of(&self.stats(), &self.routing_stats(now)),
                 low_water: has_only_live.then(|| queue.cursor().0),
                 has_read_all,
                 segments_missing: self.segments_missing(),

@@ -1,12 +1,13 @@
 //! Counts the samples that are lost with a segment.
 //!
-//! One tenant, URL or deferred series can keep a segment whose other samples are long sent.
+//! One tenant, URL or held target can keep a segment whose other samples are long sent.
 
 use ringscrape_config::Endpoint;
-use ringscrape_remote_write::internal::{Share, deferred_in, is_unsent, may_be_held};
+use ringscrape_remote_write::internal::{Share, is_unsent, may_be_held, owner_of_late};
 use ringscrape_wal::cursor::{Cursor, CursorSet, Part};
 use ringscrape_wal::error::ReadError;
 use ringscrape_wal::recovery::samples_between;
+use ringscrape_wal::scrape::Position;
 use ringscrape_wal::storage::Storage;
 use ringscrape_wal::tools::walk::{RecordHead, walk_decoding};
 use std::collections::BTreeSet;
@@ -23,19 +24,20 @@ pub(crate) struct Lacking {
 struct Behind {
     cursor: Cursor,
     parts: Vec<Part>,
+    /// With late targets, the position from which those of the others may be unacknowledged.
+    flowing_from: Option<Position>,
     /// Set if the endpoint is one of several URLs.
     share: Option<Share>,
 }
 
 impl Behind {
     /// Takes what has been in requests for unsent, since the process may end before those succeed.
-    /// Deferred series keep their tenant's low water far behind, so their own parts speak for it.
+    /// Late targets keep their tenant's low water far behind, so their own parts speak for it.
     fn with_unacknowledged(mut self) -> Self {
-        let deferred = self
-            .parts
-            .iter()
-            .filter_map(|it| it.name.split_once("deferred "));
-        let owners = BTreeSet::from_iter(deferred.map(|(owner, _)| owner.to_owned()));
+        let late = self.parts.iter().filter(|it| owner_of_late(it).is_some());
+        self.flowing_from = late.map(|part| part.highest_sent).min();
+        let owners = self.parts.iter().filter_map(owner_of_late);
+        let owners = BTreeSet::from_iter(owners.map(str::to_owned));
         if owners.is_empty() {
             self.cursor.highest_sent = self.cursor.low_water;
         }
@@ -53,12 +55,10 @@ impl Behind {
         if parts.is_empty() {
             return head.position >= cursor.low_water;
         }
-        // Those counts are up to a second old. What was read since may have been deferred too.
-        let mut counts = parts.iter().filter(|part| part.name.contains("deferred "));
         let by_cursor = head.position >= cursor.low_water.max(cursor.highest_sent);
         is_unsent(parts, &head.target, head.position, by_cursor)
             || may_be_held(parts, &head.target, head.position)
-            || counts.any(|part| head.position >= part.highest_sent)
+            || self.flowing_from.is_some_and(|from| from <= head.position)
     }
 }
 
@@ -70,6 +70,7 @@ impl Lacking {
             Behind {
                 cursor: cursor.clone(),
                 parts: cursors.parts(&cursor.endpoint),
+                flowing_from: None,
                 share: url.map(|it| Share::new(it, &cursors.inheritance(&cursor.endpoint))),
             }
         };
@@ -100,8 +101,7 @@ impl Lacking {
         if (self.all.iter()).all(|one| one.parts.is_empty() && one.share.is_none()) {
             return Ok(all);
         }
-        let deferred = (self.all.iter()).map(|one| deferred_in(&one.parts, self.segment));
-        let mut samples = deferred.max().unwrap_or(0);
+        let mut samples = 0;
         walk_decoding(storage, dir, self.segment, &mut |head, decode| {
             let is_lost = offsets.contains(&head.position.offset);
             let lacking = self.all.iter_mut().filter(|one| is_lost && one.lacks(head));
@@ -122,7 +122,7 @@ mod tests {
     use ringscrape_wal::scrape::Position;
 
     #[test]
-    fn deferred_series_hide_no_request_of_another_tenant() {
+    fn late_targets_hide_no_request_of_another_tenant() {
         let (low_water, highest_sent) = (Position::new(1, 0), Position::new(2, 0));
         let part = |name: &str| Part {
             name: name.into(),
@@ -133,9 +133,10 @@ mod tests {
         cursors.configure(["main"], low_water, 0);
         let behind = Behind {
             cursor: cursors.iter().next().unwrap().clone(),
-            parts: ["team=a", "team=a deferred 0 7", "team=ab"]
+            parts: ["team=a", "team=a deferred 0 1 7", "team=ab"]
                 .map(part)
                 .into(),
+            flowing_from: None,
             share: None,
         };
         let parts = behind.with_unacknowledged().parts;

@@ -59,7 +59,7 @@ impl Database {
                         continue;
                     }
                 };
-                // The canary only tests how old a sample may be.
+                // The canary only tests whether samples are taken.
                 if all.get(&at_ms) != Some(&bits) && !name.1.contains("=ringscrape_canary,") {
                     self.refused.push((name, node, at_ms, bits));
                 }

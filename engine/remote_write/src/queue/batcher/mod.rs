@@ -12,10 +12,9 @@ pub(super) use open_batch::OpenBatch;
 pub use sharing::EqualEndpoints;
 
 use super::Now;
-use super::batch::{Payload, Span};
+use super::batch::Span;
 use super::causes::Cause;
 use super::read_point::ReadPoint;
-use super::replicas;
 use super::rounds::{Rounds, SeriesHashes};
 use super::sender::{Outbox, Sender};
 use crate::compress::request::Stop;
@@ -30,7 +29,6 @@ use ringscrape_model::settings::{Endpoint, ProtobufMessage};
 use ringscrape_wal::scrape::{Position, Scrape};
 use ringscrape_wal::tail::Entry;
 use sharing::{Sharing, are_equal};
-use std::mem::take;
 use std::ops::Range;
 use std::sync::Arc;
 use timing::Timing;
@@ -51,14 +49,14 @@ pub(super) struct Batcher {
 }
 
 impl Batcher {
-    pub(super) fn new(endpoint: Arc<Endpoint>) -> Self {
+    pub(super) fn new(endpoint: Arc<Endpoint>, shard_count: usize) -> Self {
         Self {
             sharing: Sharing::new(&endpoint),
             metadata: Metadata::default(),
             otlp: points::Prepared::default(),
             hashes: SeriesHashes::new(),
             open: OpenBatch::default(),
-            timing: Timing::default(),
+            timing: Timing::new(shard_count),
             endpoint,
         }
     }
@@ -125,21 +123,6 @@ impl Batcher {
         now: Now,
     ) -> (ReadPoint, u32) {
         let round = self.round_of(entry, &mut sender.flow_mut().rounds);
-        self.add_in_round((entry, round), taken, sender, now)
-    }
-
-    pub(super) fn round_of(&mut self, entry: &Entry, rounds: &mut Rounds) -> Position {
-        let deriver = &self.sharing.deriver;
-        rounds.of(entry, || self.hashes.of(&entry.scrape, &mut lock(deriver)))
-    }
-
-    fn add_in_round(
-        &mut self,
-        (entry, round): (&Entry, Position),
-        taken: u32,
-        sender: &mut Sender,
-        now: Now,
-    ) -> (ReadPoint, u32) {
         let (position, end, scrape) = (entry.position, entry.end, &*entry.scrape);
         let otlp = self.endpoint.otlp();
         if self.endpoint.send_metadata && otlp.is_none() {
@@ -234,6 +217,11 @@ impl Batcher {
         (next, to - from)
     }
 
+    fn round_of(&mut self, entry: &Entry, rounds: &mut Rounds) -> Position {
+        let deriver = &self.sharing.deriver;
+        rounds.of(entry, || self.hashes.of(&entry.scrape, &mut lock(deriver)))
+    }
+
     /// Counts what has become of a record's samples from the position `from` on, apart from those
     /// that the caller has `left_out`.
     fn count(
@@ -301,10 +289,9 @@ impl Batcher {
         sender: &mut Sender,
         now: Now,
     ) -> bool {
-        let (first, last) = (round, round);
         now.unix_ms.saturating_sub(entry.scrape.timestamp_ms) >= BEHIND_MS
             && self.open.samples() >= sender.size().batch_samples().div_ceil(4)
-            && sender.blocks(entry.scrape.target.key, Span { first, last })
+            && sender.blocks(entry.scrape.target.key, Span::of(round))
             && !sender.blocks_any(self.open.targets())
     }
 
@@ -330,42 +317,6 @@ impl Batcher {
             });
         }
         samples
-    }
-
-    /// Encodes records whose samples have been counted before, apart from the open batch. Each
-    /// comes with its round.
-    pub(super) fn encode_again(
-        &mut self,
-        records: &[(Entry, Position)],
-        sender: &mut Sender,
-        now: Now,
-    ) -> Vec<Payload> {
-        let (open, counters) = (take(&mut self.open), take(sender.counters()));
-        let mut payloads = Vec::new();
-        let mut close = |open: &mut OpenBatch, sender: &mut Sender| {
-            let (payload, closed) = open.close(sender.compressor());
-            payloads.extend(
-                replicas::separate(payload, &closed.replicas, sender.compressor())
-                    .into_iter()
-                    .flatten(),
-            );
-        };
-        for (entry, round) in records {
-            self.sharing.pause(now.monotonic_ms);
-            let mut read = ReadPoint::at(entry.position);
-            while read.position() < entry.end {
-                let taken = read.samples_taken_of(entry.position);
-                (read, _) = self.add_in_round((entry, *round), taken, sender, now);
-                if self.open.is_full() {
-                    close(&mut self.open, sender);
-                }
-            }
-        }
-        if !self.open.is_empty() {
-            close(&mut self.open, sender);
-        }
-        (self.open, *sender.counters()) = (open, counters);
-        payloads
     }
 
     /// Notes that the records of the open batch cannot be read again.
@@ -398,8 +349,13 @@ impl Batcher {
         self.timing.is_clustered = is_clustered;
     }
 
-    pub(super) fn wait_ms(&self) -> u64 {
-        (self.timing).wait_ms(self.endpoint.queue.batch_send_deadline_ms)
+    /// When a few samples are due that come now. They wait `rounds` times as long as is usual,
+    /// but not beyond the configured deadline.
+    pub(super) fn due_ms(&self, rounds: u64, now: Now) -> u64 {
+        let configured_ms = self.endpoint.queue.batch_send_deadline_ms;
+        let wait_ms = self.timing.wait_ms(configured_ms).saturating_mul(rounds);
+        let wait_ms = wait_ms.min(configured_ms);
+        self.timing.due_ms(now.monotonic_ms, wait_ms, configured_ms)
     }
 
     pub(super) fn is_hurried(&self, now: Now) -> bool {
@@ -418,9 +374,12 @@ impl Batcher {
 
     /// Whether the open batch should be closed. `is_at_end` says that the log is read to its end.
     pub(super) fn is_due(&self, is_at_end: bool, now: Now) -> bool {
-        self.deadline_ms(now).is_some_and(|deadline_ms| {
-            self.open.is_full() || self.timing.is_due(deadline_ms, is_at_end, now.monotonic_ms)
-        })
+        let (open, wait_ms) = (&self.open, self.endpoint.queue.batch_send_deadline_ms);
+        !open.is_empty()
+            && (open.is_full()
+                || self
+                    .timing
+                    .is_due(open, wait_ms, is_at_end, now.monotonic_ms))
     }
 
     /// Whether the open batch is not full yet, and could be sent at once with this record in it.
@@ -433,14 +392,14 @@ impl Batcher {
 
     /// Closes the open batch and sends it. Returns false if it has to wait.
     pub(super) fn close(&mut self, sender: &mut Sender, now: Now, out: &mut Outbox<'_>) -> bool {
-        if out.is_full() || !sender.can_take(self.open.targets(), self.open.is_full()) {
+        if out.is_full() || !sender.can_take(self.open.targets(), now) {
             return false;
         }
         if self.open.shared().is_some_and(|body| !body.is_whole()) {
             self.sharing.pause(now.monotonic_ms);
         }
-        let (payload, closed) = self.open.close(sender.compressor());
-        sender.take(payload, closed, now, out);
+        let closed = self.open.close(sender.compressor());
+        sender.take(closed, now, out);
         sender.flow_mut().end_rounds();
         true
     }

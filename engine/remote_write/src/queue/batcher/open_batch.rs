@@ -14,7 +14,7 @@ use ringscrape_wal::scrape::Position;
 
 /// The uncompressed size of a batch if its merged records are taken apart, as they are to split it.
 pub(super) const UNMERGED_BYTES_MAX: usize = 8 << 20;
-/// Older pushed samples count as this old, because an age probe climbs in steps of half an hour.
+/// Older pushed samples count as this old, which bounds the age of their canary.
 const PUSHED_AGE_MS_MAX: i64 = 24 * 3_600_000;
 
 /// The batch that is currently being filled with samples.
@@ -156,6 +156,13 @@ impl OpenBatch {
         (!self.is_empty()).then_some(self.first)
     }
 
+    /// The target and the position of each record.
+    pub(crate) fn records(&self) -> impl Iterator<Item = (u64, Position)> {
+        self.slices
+            .iter()
+            .map(|slice| (slice.target, slice.position))
+    }
+
     /// The time of the oldest record.
     pub(crate) fn oldest_ms(&self) -> Option<i64> {
         (!self.is_empty()).then_some(self.timestamp_ms_oldest)
@@ -252,7 +259,6 @@ impl OpenBatch {
             series: added.series,
             samples: added.samples,
             target: added.target_key,
-            is_pushed,
             may_repeat: added.route.has(Route::MAY_REPEAT),
         });
         if added.replica != Replica::None || !self.replicas.is_empty() {
@@ -266,21 +272,17 @@ impl OpenBatch {
             };
             self.replicas.insert(key, replica);
         }
-        let span = Span {
-            first: added.round,
-            last: added.round,
-        };
         self.targets
             .entry(added.target_key)
             .and_modify(|span| span.last = added.round)
-            .or_insert(span);
+            .or_insert(Span::of(added.round));
     }
 
-    /// Finishes the open request, returns it as a payload and resets the batch for reuse.
-    pub(super) fn close(&mut self, compressor: &mut Compressor) -> (Payload, Closed) {
+    /// Finishes the open request, and resets the batch for reuse.
+    pub(super) fn close(&mut self, compressor: &mut Compressor) -> Closed {
         let slices = std::mem::take(&mut self.slices);
         let (raw_len, shared) = (self.raw_len(), self.shared.take());
-        let payload = match (&mut self.points, shared) {
+        let mut payload = match (&mut self.points, shared) {
             (Some((points, encoding)), _) => {
                 let payload = Payload::of_points(points, *encoding, slices, compressor);
                 points.raw.clear();
@@ -296,17 +298,14 @@ impl OpenBatch {
         self.is_left_over = std::mem::take(&mut self.full);
         self.has_rest = false;
         self.is_out_of_log_order = false;
-        let payload = Payload {
-            is_merged: std::mem::take(&mut self.merged_bytes) > 0,
-            raw_len,
-            ..payload
-        };
-        let closed = Closed {
-            targets: self.targets.drain().collect(),
+        payload.is_merged = std::mem::take(&mut self.merged_bytes) > 0;
+        payload.raw_len = raw_len;
+        self.targets.clear();
+        Closed {
+            payload,
             replicas: std::mem::take(&mut self.replicas),
             end: self.end,
-            timestamps_ms: (self.timestamp_ms_oldest, self.timestamp_ms_newest),
-        };
-        (payload, closed)
+            timestamp_ms_newest: self.timestamp_ms_newest,
+        }
     }
 }

@@ -22,6 +22,8 @@ const DEFAULT_DEADLINE_MS: u64 = 5_000;
 pub(super) struct Timing {
     is_flushing: bool,
     pub(super) is_clustered: bool,
+    /// Whether other shards send to the same receiver.
+    has_other_shards: bool,
     /// When the next log record is expected.
     next_record_ms: u64,
     /// Until this time, small batches close early instead of waiting for more samples.
@@ -29,6 +31,13 @@ pub(super) struct Timing {
 }
 
 impl Timing {
+    pub(super) fn new(shard_count: usize) -> Self {
+        Self {
+            has_other_shards: shard_count > 1,
+            ..Self::default()
+        }
+    }
+
     /// Makes every batch due from now on.
     pub(super) fn flush(&mut self) {
         self.is_flushing = true;
@@ -59,22 +68,51 @@ impl Timing {
         }
     }
 
-    /// When `open` has waited long enough, if the configuration lets it wait for `wait_ms`.
-    pub(super) fn deadline_ms(&self, open: &OpenBatch, wait_ms: u64, now_ms: u64) -> u64 {
-        let is_urgent = self.is_hurried(now_ms) || open.has_rest();
-        let early_ms = match open.raw_len() {
-            _ if is_urgent => WORTH_DEADLINE_MS,
-            ..BATCH_BYTES_WORTH => self.wait_ms(wait_ms),
-            _ if open.is_left_over() => LEFT_OVER_DEADLINE_MS,
-            _ => WORTH_DEADLINE_MS,
-        };
-        open.opened_ms() + wait_ms.min(early_ms)
+    /// Whether a few samples wait for the next multiple of the deadline, as in all other shards.
+    /// After a restart, Thanos takes nothing older than the newest sample that any shard has sent.
+    fn has_common_tick(&self, configured_ms: u64) -> bool {
+        self.has_other_shards && configured_ms > 0 && self.wait_ms(configured_ms) == configured_ms
     }
 
-    /// Whether a batch with this deadline is due. Once the log is read to its end, it also is if no
-    /// record is expected before the deadline.
-    pub(super) fn is_due(&self, deadline_ms: u64, is_at_end: bool, now_ms: u64) -> bool {
-        let is_in_vain = is_at_end && deadline_ms <= self.next_record_ms;
+    /// When a few samples are due that have come at `since_ms` and may wait for `wait_ms`.
+    pub(super) fn due_ms(&self, since_ms: u64, wait_ms: u64, configured_ms: u64) -> u64 {
+        match self.has_common_tick(configured_ms) {
+            true => (since_ms + 1).next_multiple_of(configured_ms),
+            false => since_ms + wait_ms,
+        }
+    }
+
+    /// How long `open` waits if it is worth sending early.
+    fn early_ms(&self, open: &OpenBatch, now_ms: u64) -> Option<u64> {
+        match open.raw_len() {
+            _ if self.is_hurried(now_ms) || open.has_rest() => Some(WORTH_DEADLINE_MS),
+            ..BATCH_BYTES_WORTH => None,
+            _ if open.is_left_over() => Some(LEFT_OVER_DEADLINE_MS),
+            _ => Some(WORTH_DEADLINE_MS),
+        }
+    }
+
+    /// When `open` has waited long enough, by the configured deadline.
+    pub(super) fn deadline_ms(&self, open: &OpenBatch, configured_ms: u64, now_ms: u64) -> u64 {
+        match self.early_ms(open, now_ms) {
+            Some(early_ms) => open.opened_ms() + early_ms.min(configured_ms),
+            None => self.due_ms(open.opened_ms(), self.wait_ms(configured_ms), configured_ms),
+        }
+    }
+
+    /// Whether `open` is due. Once the log is read to its end, it also is if no record is expected
+    /// before its deadline, unless that is a common one.
+    pub(super) fn is_due(
+        &self,
+        open: &OpenBatch,
+        configured_ms: u64,
+        is_at_end: bool,
+        now_ms: u64,
+    ) -> bool {
+        let deadline_ms = self.deadline_ms(open, configured_ms, now_ms);
+        let is_common =
+            self.has_common_tick(configured_ms) && self.early_ms(open, now_ms).is_none();
+        let is_in_vain = is_at_end && deadline_ms <= self.next_record_ms && !is_common;
         self.is_flushing || deadline_ms <= now_ms || is_in_vain
     }
 }

@@ -77,7 +77,7 @@ fn class(stream: &Stream) -> usize {
 }
 
 fn is_stalled(stream: &Stream, is_hanging: bool) -> bool {
-    is_hanging || stream.is_failing || stream.is_paused || stream.step.is_ahead
+    is_hanging || stream.is_stuck || stream.is_paused || stream.step.is_ahead
 }
 
 /// Where to read the log again, if the stream is behind and can use more records.
@@ -232,17 +232,16 @@ impl EndpointQueue {
         filled
     }
 
-    /// How long a tenant's few samples may wait for more. A cluster's node sends them early, but
-    /// that must not multiply its requests by the number of tenants.
-    fn wait_ms(&self) -> u64 {
+    /// When a tenant's few samples are due. A cluster's node sends them early, but that must not
+    /// multiply its requests by the number of tenants.
+    fn due_ms(&self, now: Now) -> u64 {
         let rounds = self.tenants.len().div_ceil(PROMPT_TENANTS_MAX) as u64;
-        let wait_ms = self.pipeline.batcher.wait_ms().saturating_mul(rounds);
-        wait_ms.min(self.options.endpoint.queue.batch_send_deadline_ms)
+        self.pipeline.batcher.due_ms(rounds, now)
     }
 
     /// Offers a record to a tenant, from the head or else from a reader behind it.
     fn offer(&mut self, index: usize, entry: &Entry, is_head: bool, now: Now) {
-        let wait_ms = self.wait_ms();
+        let due_ms = self.due_ms(now);
         let is_routable = !self.tenants[index].id.is_empty() || self.settings().default.is_some();
         let (tenant, endpoint) = (&mut self.tenants[index], &self.options.endpoint);
         let record = Record::of(entry);
@@ -260,7 +259,9 @@ impl EndpointQueue {
             true => stream.lanes.head_takes(record, gate),
             false => stream.is_along && stream.lanes.free_take(record, gate),
         };
-        if !is_taken {
+        let is_begun = stream.inbox.read.samples_taken_of(record.position) > 0;
+        let is_held = stream.sending().holds_back(record.target);
+        if !is_taken || (!is_begun && stream.lanes.holds(record, is_held)) {
             return;
         } else if !is_routable {
             // `default` was removed while its tenant had a backlog.
@@ -268,7 +269,6 @@ impl EndpointQueue {
         }
         let (bytes, before) = (&mut self.dealer.bytes[class(stream)], stream.inbox.bytes());
         if before < INBOX_BYTES_MAX && *bytes < BYTES_MAX {
-            let due_ms = now.monotonic_ms + wait_ms;
             stream.inbox.push(entry, due_ms);
             *bytes += stream.inbox.bytes() - before;
             if endpoint.send_metadata {

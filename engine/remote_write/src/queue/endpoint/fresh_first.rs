@@ -83,7 +83,7 @@ impl EndpointQueue {
     fn review_tenant(&mut self, index: usize, (logged, done): (f64, u64), end: Position, now: Now) {
         let lag_ms_min = LAG_MS_MIN.max(2 * self.options.endpoint.queue.batch_send_deadline_ms);
         let allowed_ms = self.share_of_window_ms(PLANNED_SHARE);
-        // A new stream would also overtake the deferred series that nobody waits for.
+        // A new stream would also overtake the targets that are left behind.
         let streams = self.tenants[index].streams.iter();
         let pending_ms = age_ms(streams.filter_map(|one| one.oldest_pending_ms()).min(), now);
         let lag_ms = pending_ms.max(self.backlog_age_ms(&self.tenants[index], now));

@@ -5,9 +5,9 @@
 //! lets them send.
 
 mod dealing;
-mod deferrals;
 mod fresh_first;
 mod in_step;
+mod late;
 mod reporting;
 mod saved;
 mod seats;
@@ -22,15 +22,14 @@ pub use super::rate::Rate;
 pub use super::routing_reports::{Event, Order, RoutingStats, TenantStats, Unroutable};
 pub use crate::encode::share::Share;
 pub use crate::encode::spread::is_for;
-pub use saved::{deferred_in, is_unsent, may_be_held};
+pub use saved::{is_unsent, may_be_held, owner_of_late};
 pub use seats::Seats;
 
 use super::batcher::Batcher;
 use super::causes::Cause;
-use super::fences::{Fences, Gate, HeldSeries, is_tenant};
+use super::fences::{Fences, Gate, is_tenant};
 use super::outgoing::Outgoing;
 use super::retry::SendResult;
-use super::sender::Awaited;
 use super::sender::Sender;
 use super::stream::{Pipeline, Stream};
 use super::{Notice, Now, Polled, QueueOptions, Request, RequestId};
@@ -38,6 +37,7 @@ use crate::compress::request::Form;
 use crate::read::source::LogSource;
 use dealing::Dealer;
 use in_step::InStep;
+use late::Late;
 use ringscrape_model::routing::Routing;
 use ringscrape_model::settings::{Endpoint, ProtobufMessage};
 use ringscrape_wal::cursor::Part;
@@ -57,13 +57,11 @@ pub struct EndpointQueue {
     routing: Routing,
     pipeline: Pipeline,
     fences: Fences,
-    held_series: Arc<HeldSeries>,
     tenants: Vec<Tenant>,
     dealer: Dealer,
     turns: Turns,
     saved: Saved,
-    /// The deferred targets for which fences stay closed, and their entry in what is lacking.
-    deferred_targets: (Awaited, Option<String>),
+    late: Late,
     in_step: InStep,
     /// Whether a tenant has several streams.
     is_split: bool,
@@ -96,9 +94,7 @@ impl EndpointQueue {
         now: Now,
     ) -> Self {
         let routing = options.endpoint.routing().clone();
-        let mut queue = Self::with_routing(options, routing, parts, sharing, now);
-        queue.allow_deferring();
-        queue
+        Self::with_routing(options, routing, parts, sharing, now)
     }
 
     pub(super) fn with_routing(
@@ -115,18 +111,17 @@ impl EndpointQueue {
         };
         let mut queue = Self {
             pipeline: Pipeline {
-                batcher: Batcher::new(encoding.endpoint.clone()),
+                batcher: Batcher::new(encoding.endpoint.clone(), shard_count),
                 sender: Sender::new(&encoding, now),
             },
             options,
             routing,
             fences: Fences::default(),
-            held_series: Arc::default(),
             tenants: Vec::new(),
             dealer: Dealer::new(seats),
             turns: Turns::new(shard_count),
             saved: Saved::default(),
-            deferred_targets: Default::default(),
+            late: Late::default(),
             in_step: InStep::default(),
             is_split: false,
             sent_beside: 0,
@@ -159,7 +154,6 @@ impl EndpointQueue {
             ..self.options.clone()
         };
         let mut stream = Stream::new(&options, self.has_tenants(), now);
-        stream.batches.closed.deferred.hold(&self.held_series);
         if low_water < self.dealer.head {
             stream.lanes.split_all(low_water, None, None);
         }
@@ -188,7 +182,7 @@ impl EndpointQueue {
                 .write_relabel_configs
                 .configs()
                 .ne(to.write_relabel_configs.configs()))
-            && (self.has_deferred() || self.streams().any(|one| one.sending().is_stalled()))
+            && (self.has_late() || self.streams().any(|one| one.sending().is_stalled()))
     }
 
     /// Applies new settings, to which the queue `can_change`.
@@ -230,10 +224,15 @@ impl EndpointQueue {
         let polled = self.poll_requests(source, now, free, &mut requests);
         out.extend(requests.into_iter().map(|request| Outgoing {
             tenant: self.tenant_of_request(request.id).map(Box::from),
-            is_deferred: !self.has_tenants() && self.is_deferred(request.id),
+            fails_alone: !self.has_tenants() && self.fails_alone(request.id),
             request,
         }));
         polled
+    }
+
+    fn fails_alone(&self, id: RequestId) -> bool {
+        self.streams()
+            .any(|stream| stream.sending().fails_alone(id))
     }
 
     pub(super) fn poll_requests<S: LogSource>(
@@ -245,8 +244,6 @@ impl EndpointQueue {
     ) -> Polled {
         let before = out.len();
         self.guard_backlogs(now);
-        let had_deferred = self.has_deferred();
-        let resumed = had_deferred.then(|| self.resume(source, now));
         let mut polled = match self.has_tenants() {
             true => self.poll_tenants(source, now, free, out),
             false => self.poll_streams(source, now, free, out),
@@ -257,28 +254,12 @@ impl EndpointQueue {
             .into_iter()
             .chain(self.step_due_ms())
             .min();
-        if let Some(resumed) = resumed {
-            polled.more |= resumed.more;
-            polled.wake_at_ms = polled
-                .wake_at_ms
-                .into_iter()
-                .chain(resumed.wake_at_ms)
-                .min();
-        }
-        // A cap may have ended the last deferral since the previous poll.
-        if had_deferred
-            || !self.held_series.is_empty()
-            || self.saved.has_deferred()
-            || self.deferred_targets.1.is_some()
-        {
-            self.note_deferred(now);
-        }
+        self.note_late(now);
         self.thaw(source);
         if self.has_tenants() {
             self.checkpoint_if_due(out.len() > before, now);
         }
-        let reads_again =
-            |one: &Stream| one.lanes.behind().is_some() || one.sending().deferred.is_resuming();
+        let reads_again = |stream: &Stream| stream.lanes.behind().is_some();
         if !self.is_split && !self.streams().any(reads_again) {
             source.close_others();
         }
@@ -339,12 +320,13 @@ impl EndpointQueue {
             stream.step.newest_taken_ms = stream.step.newest_taken_ms.max(taken_ms);
             stream.wake();
         }
-        if self.tenants[index]
-            .streams
-            .iter()
-            .any(|one| !one.sending().deferred.is_empty())
-        {
-            self.note_deferred(now);
+        // A backlog that `fresh_first` has ended may have no other request to show that some pass.
+        let streams = &mut self.tenants[index].streams;
+        let accepted = streams.iter().filter_map(|it| it.sending().accepted).max();
+        for stream in streams {
+            stream.batches.closed.accepted = accepted;
+            let held = stream.batches.closed.take_held_notice();
+            self.events.extend(held.map(Event::Held));
         }
         self.collect_answer(index, now);
         self.collect_notices(index);
@@ -386,7 +368,6 @@ impl EndpointQueue {
         // The previous owner may have tenants although this node has not.
         if self.has_tenants() || !lacking.iter().any(|entry| is_tenant(entry)) {
             let has_other_targets = self.fences.open(id, lacking);
-            self.hold_series();
             self.dealer.is_fenced = false;
             for Tenant { id, streams, .. } in &mut self.tenants {
                 // The targets that still have to wait leave their lane again at their next record.
@@ -432,7 +413,6 @@ impl EndpointQueue {
     /// Sets whether the log being read is the one that the fences are in.
     pub fn set_live(&mut self, is_live: bool) {
         self.fences.is_suspended = !is_live;
-        self.hold_series();
     }
 
     /// Sets the former identities whose records the endpoint gets. One of several URLs sends the
@@ -457,9 +437,9 @@ impl EndpointQueue {
         self.pipeline.batcher.hurry(now);
     }
 
-    /// Lets searches for refused series use what other queues leave of `per_s` requests.
+    /// Has the searches for refused series share `per_s` requests with those of other queues.
     pub fn share_searches(&mut self, rate: Arc<Rate>, per_s: f64) {
-        self.pipeline.sender.all_searches = Some((rate, per_s));
+        self.pipeline.sender.share_searches(rate, per_s);
     }
 
     /// Sets whether other nodes take the targets over if this one dies.

@@ -45,17 +45,12 @@ impl EndpointQueue {
                     return false;
                 }
                 (!at_end && stream.head(dealt) < end.min(stream.range.end))
-                    || stream.oldest_unheld().is_some_and(|oldest| oldest < end)
+                    || stream.oldest_flowing().is_some_and(|oldest| oldest < end)
             })
         });
         let mut lacking = BTreeSet::from_iter(unsent?);
-        if self
-            .streams()
-            .any(|one| one.sending().deferred.oldest().is_some_and(|at| at < end))
-        {
-            lacking.extend(self.deferred_targets.1.as_deref());
-        }
-        lacking.extend(self.fences.series_awaited(end, asker));
+        let has_older = |stream: &Stream| stream.oldest_unfenced().is_some_and(|at| at < end);
+        lacking.extend(self.late.entry().filter(|_| self.streams().any(has_older)));
         // The results of aggregation have the same target keys in all tenants.
         let tenants_of = LazyCell::new(|| {
             let mut all = AHashMap::<u64, Vec<&str>>::new();
@@ -110,7 +105,7 @@ impl EndpointQueue {
     /// Whether everything read is acknowledged. After `flush`, records at fences do not count.
     pub fn is_drained(&self) -> bool {
         self.streams().all(|stream| match self.is_flushing {
-            true => stream.oldest_unheld().is_none() && stream.sending().deferred.is_empty(),
+            true => stream.oldest_unfenced().is_none(),
             false => stream.oldest().is_none(),
         })
     }
@@ -125,12 +120,6 @@ impl EndpointQueue {
         !self.dealer.is_fenced && self.streams().all(is_counted)
     }
 
-    /// How many of `samples_pending` were deferred in the segments before this one.
-    pub fn deferred_before(&self, segment: u64) -> u64 {
-        let all = (self.streams()).flat_map(|one| one.sending().deferred.samples.range(..segment));
-        all.map(|(_, samples)| samples).sum()
-    }
-
     /// Whether a fence is closed, or a lane has yet to merge.
     pub(in crate::queue) fn is_holding(&self) -> bool {
         !self.fences.is_empty() || self.streams().any(|one| one.lanes.oldest().is_some())
@@ -141,13 +130,14 @@ impl EndpointQueue {
         !self.is_flushing && self.fences.gate("").closed().next().is_some()
     }
 
-    /// Whether all that is read and unacknowledged belongs to tenants or series that keep failing.
+    /// Whether all that is read and unacknowledged belongs to tenants or targets that keep failing.
     pub fn has_only_failing_tenants(&self, now: Now) -> bool {
         let is_down = |answer: &LastAnswer| now.unix_ms - answer.since_ms >= DOWN_AFTER_MS;
         let is_futile = |stream: &Stream| {
             let is_down = stream.is_failing && stream.sending().answers().0.is_some_and(is_down);
-            let is_sent =
-                stream.oldest_unheld().is_none() && !stream.sending().deferred.is_resuming();
+            let is_sent = stream.oldest_flowing().is_none()
+                && stream.sending().oldest_ms().is_none()
+                && stream.lanes.behind().is_none();
             is_sent || (self.has_tenants() && (is_down || stream.is_paused))
         };
         self.streams().all(is_futile)
@@ -156,7 +146,7 @@ impl EndpointQueue {
     /// Whether a response leads to the next request.
     pub fn is_searching(&self) -> bool {
         match self.has_tenants() {
-            _ if self.has_deferred() => true,
+            _ if self.has_late() => true,
             true => self.turns.awaits_answer,
             false => self.is_split || self.tenants[0].newest().sending().is_searching(),
         }
@@ -327,6 +317,14 @@ impl EndpointQueue {
     pub fn memory_bytes(&self) -> usize {
         let own: usize = self.streams().map(Stream::memory_bytes).sum();
         self.pipeline.batcher.memory_bytes() + own
+    }
+
+    /// The divisions that have cost a tenant credit.
+    #[cfg(test)]
+    pub(crate) fn paid_divisions(&self, tenant: &str) -> u64 {
+        let own = self.tenants.iter().filter(|one| *one.id == *tenant);
+        let streams = own.flat_map(|one| &one.streams);
+        streams.map(|one| one.sending().paid_divisions()).sum()
     }
 
     /// The size of the bodies of all closed batches.

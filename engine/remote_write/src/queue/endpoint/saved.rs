@@ -9,9 +9,10 @@
 //! | `head` | after a stop without tenants, the cursor of all targets that no lane has |
 //! | `lane N KEYS` | the position of the targets with these keys |
 //! | `held` | the oldest lane of the first stream, if later records have been in requests |
-//! | `deferred …` | see `deferrals` |
+//! | `deferred N 1 KEY` | the position of a late target in stream `N`, and that of the others |
+//! | `inherited …` | see `late` |
 //!
-//! With tenants, `held` and the parts of later streams begin with `LABEL=ID` and a space.
+//! With tenants, the last three and the parts of later streams begin with `LABEL=ID` and a space.
 
 use super::EndpointQueue;
 use super::tenant::{Tenant, tenant_of};
@@ -30,6 +31,8 @@ const OTHERS: &str = "?";
 /// How often the tenants' positions are worked out, which takes a look at each.
 const CHECKPOINT_MS: u64 = 250;
 
+/// The word in the parts of late targets. Release 0.2.0 has chosen it.
+pub(super) const LATE: &str = "deferred ";
 const HEAD: &str = "head";
 const LANE: &str = "lane ";
 /// With more targets in lanes, the next run sends all from the oldest lane on again.
@@ -49,24 +52,24 @@ pub(super) struct Saved {
     /// After the log has written records again: the low water before that, and where the old
     /// positions end. Old and new ones cannot be compared, so the cursor stays while both occur.
     frozen: Option<(Position, Position)>,
-    /// The latest parts of the streams, and those of their deferred series.
+    /// The latest parts of the streams, and those of their late targets.
     of_streams: Vec<Part>,
-    deferred: Vec<Part>,
-    is_deferred_new: bool,
-    pub(super) deferred_due_ms: u64,
+    late: Vec<Part>,
+    is_late_new: bool,
 }
 
 impl Saved {
-    pub(super) fn has_deferred(&self) -> bool {
-        !self.deferred.is_empty()
+    pub(super) fn has_late(&self) -> bool {
+        !self.late.is_empty()
     }
 
-    pub(super) fn set_deferred(&mut self, parts: Vec<Part>, next_due_ms: u64) {
-        (self.deferred, self.is_deferred_new, self.deferred_due_ms) = (parts, true, next_due_ms);
+    pub(super) fn set_late(&mut self, parts: Vec<Part>) {
+        self.late = parts;
+        self.is_late_new = true;
     }
 }
 
-fn part(name: String, (low_water, highest_sent): Cursor) -> Part {
+pub(super) fn part(name: String, (low_water, highest_sent): Cursor) -> Part {
     Part {
         name: name.into(),
         low_water,
@@ -93,6 +96,18 @@ fn held_name(owner: &str) -> String {
     format!("{owner} held").trim_start().to_owned()
 }
 
+/// Release 0.2.0 takes the 1 for the hash of other labels, and so holds the whole target.
+pub(super) fn late_name(owner: &str, number: usize, target: u64) -> String {
+    format!("{owner} {LATE}{number} 1 {target:x}")
+        .trim_start()
+        .to_owned()
+}
+
+/// If this is the part of a late target, what the names of its tenant's parts begin with.
+pub fn owner_of_late(part: &Part) -> Option<&str> {
+    Some(part.name.split_once(LATE)?.0)
+}
+
 /// For each stream after the first: the end of the one before it, and its cursor.
 fn later_streams(parts: &[Part], owner: &str) -> impl Iterator<Item = (Position, Cursor)> {
     (1..).map_while(move |number| {
@@ -101,8 +116,9 @@ fn later_streams(parts: &[Part], owner: &str) -> impl Iterator<Item = (Position,
     })
 }
 
-/// Whether the record of `target` at `position` has never been in a request, by the `parts` of an
-/// endpoint's cursor, which are sorted by name. `by_cursor` is what the cursor itself says.
+/// Whether the record of `target` at `position` has never been in a request, or waits with a
+/// late target, by the `parts` of an endpoint's cursor. These are sorted by name. `by_cursor` is
+/// what the cursor itself says.
 pub fn is_unsent(parts: &[Part], target: &Target, position: Position, by_cursor: bool) -> bool {
     let Some(first) = parts.first() else {
         return by_cursor;
@@ -113,8 +129,13 @@ pub fn is_unsent(parts: &[Part], target: &Target, position: Position, by_cursor:
         let own = find(parts, &owner).or_else(|| find(parts, &format!("{label}={OTHERS}")));
         is_unsent = own.map_or(by_cursor, |(low, highest)| position >= low.max(highest));
     }
+    let ends = later_streams(parts, &owner).map(|(end, _)| end);
+    let number = ends.filter(|end| *end <= position).count();
+    let late = find(parts, &late_name(&owner, number, target.key));
     let mut later = later_streams(parts, &owner);
-    is_unsent && !later.any(|(end, (low, highest))| (end..low.max(highest)).contains(&position))
+    let is_sent_later =
+        later.any(|(end, (low, highest))| (end..low.max(highest)).contains(&position));
+    (is_unsent && !is_sent_later) || late.is_some_and(|(from, _)| from <= position)
 }
 
 /// Whether that record may be waiting in a lane, although later ones have been in requests.
@@ -123,16 +144,6 @@ pub fn may_be_held(parts: &[Part], target: &Target, position: Position) -> bool 
     let owner = label.map(|(label, _)| format!("{label}={}", tenant_of(label, target)));
     let held = find(parts, &held_name(&owner.unwrap_or_default()));
     held.is_some_and(|(from, until)| (from..until).contains(&position))
-}
-
-/// How many samples of deferred series wait in a segment, by the `parts` of an endpoint's cursor.
-pub fn deferred_in(parts: &[Part], segment: u64) -> u64 {
-    let samples = |part: &Part| {
-        let (_, count) = part.name.rsplit_once("deferred ")?.1.split_once(' ')?;
-        u64::from_str_radix(count, 16).ok()
-    };
-    let own = parts.iter().filter(|one| one.low_water.segment == segment);
-    own.filter_map(samples).sum()
 }
 
 impl EndpointQueue {
@@ -181,13 +192,13 @@ impl EndpointQueue {
         if self.saved.frozen.is_some() {
             return None;
         }
-        let is_deferred_new = std::mem::take(&mut self.saved.is_deferred_new);
+        let is_late_new = std::mem::take(&mut self.saved.is_late_new);
         match self.take_parts_of_streams() {
             Some(parts) => self.saved.of_streams = parts,
-            None if is_deferred_new => {}
+            None if is_late_new => {}
             None => return None,
         }
-        Some([&self.saved.of_streams[..], &self.saved.deferred].concat())
+        Some([&self.saved.of_streams[..], &self.saved.late].concat())
     }
 
     fn take_parts_of_streams(&mut self) -> Option<Vec<Part>> {
@@ -217,10 +228,8 @@ impl EndpointQueue {
                 parts.push(part(format!("{LANE}{}{keys}", parts.len()), (next, next)));
             }
         }
-        // An older release would take `head` for the cursor of deferred series too.
-        if parts.is_empty()
-            || self.has_deferred()
-            || stream.lanes.targets().count() > LANE_TARGETS_MAX
+        // An older release would take `head` for the cursor of late targets too.
+        if parts.is_empty() || self.has_late() || stream.lanes.targets().count() > LANE_TARGETS_MAX
         {
             return Vec::new();
         }
@@ -240,9 +249,10 @@ impl EndpointQueue {
                     .split(' ')
                     .skip(1)
                     .flat_map(|key| u64::from_str_radix(key, 16));
+                let from = lane.low_water.max(low_water);
                 stream
                     .lanes
-                    .split_targets(keys, lane.low_water.max(low_water));
+                    .split_targets(keys.map(|key| (key, from)).collect());
             }
         }
     }
@@ -301,14 +311,10 @@ impl EndpointQueue {
     /// can have sent the records after `run_start`.
     pub fn go_on_in(&mut self, cursor: Cursor, parts: &[Part], run_start: Position, now: Now) {
         self.restore(cursor, parts, run_start, now);
-        if !parts.is_empty() {
-            self.restore_deferred(parts);
-        }
-        if self.has_deferred() {
-            self.note_deferred(now);
-            if self.has_tenants() {
-                self.checkpoint();
-            }
+        self.restore_late(parts);
+        self.note_late(now);
+        if self.has_late() && self.has_tenants() {
+            self.checkpoint();
         }
     }
 

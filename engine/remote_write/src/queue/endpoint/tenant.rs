@@ -72,7 +72,7 @@ impl Tenant {
             || self.is_hanging
             || first.is_failing
             || first.lanes.behind().is_some()
-            || !first.sending().deferred.is_empty()
+            || first.sending().has_late()
     }
 
     pub(super) fn oldest_ms(&self) -> Option<i64> {

@@ -1,24 +1,21 @@
-//! Holds what a sender knows of one receiver or tenant: batches, pauses and refused series.
+//! Holds what a sender knows of one receiver or tenant: pieces, pauses and refused series.
 
-use super::age::Ages;
-use super::budget::SearchBudget;
-use super::culprits::Culprits;
-use super::deferred::Deferred;
+use super::credit::Credit;
+use super::ids::RequestId;
 use super::metadata_requests::MetadataRequests;
-use super::plain::Outage;
-use super::refusals::{Refusals, RefusedSeries};
+use super::pacing::Pacing;
+use super::piece::{Piece, Standing, State};
 use super::reports::Reports;
-use super::retries::Retries;
 use super::sent::Sent;
 use super::size::SizeLimit;
-use super::trial::Trials;
-use super::trouble::Trouble;
-use super::window::{Batch, Kind, Question, State, Window};
-use crate::queue::evidence::Evidence;
+use super::suspects::{RefusedSeries, Suspects, Unsent};
+use super::window::Window;
+use crate::queue::retry::Backoff;
 use crate::queue::rounds::Rounds;
 use crate::queue::stats::{LastAnswer, QueueStats};
 use crate::queue::step::Tries;
-use crate::queue::{Notice, Now, QueueOptions, RequestId};
+use crate::queue::{Notice, Now, QueueOptions};
+use ahash::AHashMap;
 use ringscrape_model::settings::Endpoint;
 use ringscrape_wal::scrape::Position;
 
@@ -28,33 +25,20 @@ use ringscrape_wal::scrape::Position;
 pub(crate) struct Flow {
     pub(super) sent: Sent,
     pub(super) size: SizeLimit,
-    /// That for deferred series, whose failures must not make the others' requests small.
-    pub(super) deferred_size: SizeLimit,
     pub(super) window: Window,
     pub(in crate::queue) rounds: Rounds,
     pub(super) metadata_requests: MetadataRequests,
-    pub(super) budget: SearchBudget,
-    pub(super) refusals: Refusals,
-    pub(super) trials: Trials,
+    pub(super) pacing: Pacing,
+    pub(super) credit: Credit,
+    pub(super) suspects: Suspects,
     pub(super) reports: Reports,
-    pub(super) evidence: Evidence,
-    pub(super) outage: Option<Outage>,
-    /// When the receiver last stored or judged a sample.
-    pub(super) progress_ms: Option<u64>,
-    /// Whether that request took long.
-    pub(super) is_slow: bool,
-    pub(super) ages: Ages,
-    pub(super) culprits: Culprits,
-    pub(super) trouble: Trouble,
-    pub(crate) deferred: Deferred,
-    pub(super) retries: Retries,
     pub(crate) tries: Tries,
-    /// The batch that alone may send, for one request.
-    pub(super) alone: Option<u64>,
-    /// Whether requests have had to be divided by replica.
-    pub(super) has_replicas: bool,
-    /// Monotonic.
-    paused_until_ms: u64,
+    /// The accepted request that began last. Those without samples prove nothing, and do not count.
+    pub(crate) accepted: Option<RequestId>,
+    /// When the receiver last stored or judged a sample that was no canary.
+    pub(super) progress_ms: Option<u64>,
+    /// Whether the latest request was the repeat of a held piece.
+    pub(super) has_repeated_held: bool,
 }
 
 impl Flow {
@@ -62,36 +46,53 @@ impl Flow {
         let mut flow = Self {
             sent: Sent::new(options.highest_sent, options.run_start),
             size: SizeLimit::new(&options.endpoint),
-            deferred_size: SizeLimit::new(&options.endpoint),
             window: Window::default(),
             rounds: Rounds::default(),
             metadata_requests: MetadataRequests::default(),
-            budget: SearchBudget::new(options.isolation_requests_per_s, now.monotonic_ms),
-            refusals: Refusals::default(),
-            trials: Trials::default(),
+            pacing: Pacing::default(),
+            credit: Credit::default(),
+            suspects: Suspects::default(),
             reports: Reports::default(),
-            evidence: Evidence::default(),
-            outage: None,
-            progress_ms: None,
-            is_slow: false,
-            ages: Ages::default(),
-            culprits: Culprits::default(),
-            trouble: Trouble::default(),
-            deferred: Deferred::default(),
-            retries: Retries::default(),
             tries: Tries::default(),
-            alone: None,
-            has_replicas: false,
-            paused_until_ms: 0,
+            accepted: None,
+            progress_ms: None,
+            has_repeated_held: false,
         };
         flow.schedule_metadata(&options.endpoint, now);
         flow
     }
 
-    /// Notes that the receiver has stored or judged samples, which ends an outage.
-    pub(super) fn note_progress(&mut self, now: Now) {
-        (self.outage, self.progress_ms) = (None, Some(now.monotonic_ms));
-        self.reports.note_progress();
+    /// See `Sender::reconfigure`.
+    pub(super) fn reconfigure(&mut self, endpoint: &Endpoint, backoff: Backoff, now: Now) {
+        for piece in self.window.pieces_mut() {
+            piece.history.backoff = backoff;
+            if let State::Due(due_ms) = &mut piece.state {
+                *due_ms = now.monotonic_ms;
+                piece.stand_in = None;
+            }
+        }
+        self.suspects.clear();
+        self.rounds = Rounds::default();
+        self.size = SizeLimit::new(endpoint);
+        self.pacing.reset();
+        self.reports.forget_fallback();
+        self.schedule_metadata(endpoint, now);
+    }
+
+    /// Notes that the receiver has accepted the samples of request `id`, or its canary.
+    pub(super) fn note_accepted(&mut self, id: RequestId, now: Now) {
+        self.accepted = self.accepted.max(Some(id));
+        self.credit.earn();
+        self.end_outage(now);
+        self.pacing.note_accepted();
+    }
+
+    pub(super) fn end_outage(&mut self, now: Now) {
+        if self.is_stalled() {
+            // What has failed in an outage says nothing about sizes.
+            self.size.doubt();
+        }
+        self.pacing.end_outage(now.monotonic_ms);
     }
 
     pub(crate) fn has_progressed(&self) -> bool {
@@ -100,27 +101,13 @@ impl Flow {
 
     /// Whether requests have failed for a while, and none has passed.
     pub(crate) fn is_stalled(&self) -> bool {
-        self.outage.as_ref().is_some_and(Outage::is_stall)
+        self.pacing.is_stalled()
     }
 
-    /// Whether a batch is stalled, or has records from before `before_ms`.
+    /// Whether a piece is stalled, or has records from before `before_ms`.
     pub(crate) fn is_behind(&self, before_ms: i64) -> bool {
         self.oldest_ms()
             .is_some_and(|oldest_ms| oldest_ms < before_ms || self.is_stalled())
-    }
-
-    /// Sends nothing before `until_ms`.
-    pub(super) fn pause(&mut self, until_ms: u64) {
-        self.paused_until_ms = self.paused_until_ms.max(until_ms);
-    }
-
-    pub(super) fn end_pause(&mut self) {
-        self.paused_until_ms = 0;
-    }
-
-    /// The end of the pause, if there is one now.
-    pub(super) fn paused_until_ms(&self, now: Now) -> Option<u64> {
-        Some(self.paused_until_ms).filter(|until_ms| *until_ms > now.monotonic_ms)
     }
 
     pub(crate) fn schedule_metadata(&mut self, endpoint: &Endpoint, now: Now) {
@@ -140,52 +127,76 @@ impl Flow {
     /// Continues in another log. No earlier process can have sent the records after `run_start`.
     pub(crate) fn go_on_in(&mut self, highest_sent: Position, run_start: Position) {
         self.sent = Sent::new(highest_sent, run_start);
-        self.deferred.passed.clear();
         self.rounds = Rounds::default();
+        self.suspects.inherited.clear();
     }
 
-    /// Ends the rounds of the targets that are in no batch. The open batch must be empty.
+    /// Ends the rounds of the targets that are in no piece. The open batch must be empty.
     pub(crate) fn end_rounds(&mut self) {
         self.rounds.retain(|key| self.window.has(key));
     }
 
-    fn all_batches(&self) -> impl Iterator<Item = &Batch> {
-        self.window.active().iter().map(|at| self.window.get(*at))
+    /// Whether the target's next record has to stay in the log.
+    pub(crate) fn holds_back(&self, target: u64) -> bool {
+        self.window.holds_back(target)
     }
 
-    /// The batches from the head of the log. `deferred` answers for the others.
-    fn batches(&self) -> impl Iterator<Item = &Batch> {
-        self.all_batches()
-            .filter(|batch| batch.kind != Kind::Deferred)
+    /// Whether the target is held or catching up.
+    pub(crate) fn is_late(&self, target: u64) -> bool {
+        self.window.is_late(target)
     }
 
-    /// Whether a batch is finding out which samples are too old.
-    pub(super) fn is_probing(&self) -> bool {
-        self.all_batches()
-            .any(|batch| matches!(batch.question, Some((Question::Age(_), _))))
+    pub(crate) fn late(&self) -> impl ExactSizeIterator<Item = u64> {
+        self.window.late()
     }
 
-    /// The target and the position of each record in a batch.
+    pub(crate) fn has_late(&self) -> bool {
+        self.late().len() > 0
+    }
+
+    /// See `Window::retain_late`.
+    pub(crate) fn retain_late(&mut self, is_behind: impl Fn(u64) -> bool) {
+        self.window.retain_late(is_behind);
+    }
+
+    /// The held targets whose pieces have ended since the last call.
+    pub(crate) fn take_freed(&mut self) -> Vec<u64> {
+        self.window.take_freed()
+    }
+
+    /// Holds the targets that an earlier run has found late, until a request of theirs passes.
+    pub(crate) fn hold(&mut self, targets: impl Iterator<Item = u64>) {
+        self.window.hold(targets.map(|key| (key, Standing::Held)));
+    }
+
+    /// Sends the series that release 0.2.0 has deferred apart from those that it has sent.
+    pub(crate) fn inherit(&mut self, unsent: AHashMap<u64, Unsent>) {
+        self.suspects.inherited = unsent;
+    }
+
+    /// The pieces that say something about the receiver.
+    fn awaited(&self) -> impl Iterator<Item = &Piece> {
+        let pieces = self.window.pieces().iter();
+        pieces.filter(|piece| piece.standing != Standing::LeftBehind)
+    }
+
+    /// The target and the position of each record in a piece.
     pub(crate) fn records(&self) -> impl Iterator<Item = (u64, Position)> {
-        let payloads = self.batches().flat_map(|batch| &batch.payloads);
-        let slices = payloads.flat_map(|payload| &payload.slices);
+        let pieces = self.window.pieces().iter();
+        let slices = pieces.flat_map(|piece| &piece.payload.slices);
         slices.map(|slice| (slice.target, slice.position))
     }
 
     pub(crate) fn in_flight(&self) -> u32 {
-        self.window.in_flight()
+        let pieces = self.window.pieces().iter();
+        pieces.filter(|piece| piece.is_in_flight()).count() as u32
             + u32::from(self.metadata_requests.is_in_flight())
-            + u32::from(self.trials.in_flight().is_some())
     }
 
-    /// Whether the request `id` is in flight with series that are deferred, or about to be.
-    pub(crate) fn is_deferred(&self, id: RequestId) -> bool {
-        !self.deferred.is_empty()
-            && self
-                .window
-                .find(id)
-                .map(|at| self.window.get(at))
-                .is_some_and(|one| one.kind == Kind::Deferred || self.trouble.is_shared_by(one))
+    /// Whether the request `id` has samples that fail although others pass.
+    pub(crate) fn fails_alone(&self, id: RequestId) -> bool {
+        let index = self.window.find(id);
+        index.is_some_and(|index| self.window.get(index).fails_alone())
     }
 
     /// Starts with the size of requests that `other` has found for the same receiver.
@@ -194,49 +205,63 @@ impl Flow {
     }
 
     pub(crate) fn is_empty(&self) -> bool {
-        self.window.active().is_empty()
+        self.window.pieces().is_empty()
     }
 
-    /// The position of the oldest record in a batch.
+    /// The position of the oldest record in a piece.
     pub(crate) fn oldest(&self) -> Option<Position> {
-        self.batches().map(Batch::first).min()
+        let pieces = self.window.pieces().iter();
+        pieces.map(|piece| piece.payload.first()).min()
     }
 
-    /// The time of the oldest record in a batch.
+    /// The time of the oldest record in a piece that is not left behind.
     pub(crate) fn oldest_ms(&self) -> Option<i64> {
-        self.batches().map(|batch| batch.timestamp_ms_oldest).min()
+        self.awaited().map(|piece| piece.logged_ms).min()
+    }
+
+    /// The time of the oldest record in any piece.
+    pub(crate) fn oldest_pending_ms(&self) -> Option<i64> {
+        let pieces = self.window.pieces().iter();
+        pieces.map(|piece| piece.logged_ms).min()
     }
 
     /// The size of all request bodies.
     #[cfg(test)]
     pub(crate) fn bytes(&self) -> usize {
-        self.window.bytes()
+        let pieces = self.window.pieces().iter();
+        pieces.map(|piece| piece.payload.body.len()).sum()
     }
 
-    /// Whether a request has failed and is to be sent again.
+    #[cfg(test)]
+    pub(crate) fn paid_divisions(&self) -> u64 {
+        self.credit.divisions
+    }
+
+    /// Whether a piece that is not left behind has failed, and is to be sent again.
     pub(crate) fn is_retrying(&self) -> bool {
-        self.batches().any(|batch| batch.attempt > 0)
+        self.awaited().any(Piece::is_repeat)
     }
 
-    /// Whether the next request waits for a response: in a search, a trial or a split batch.
+    /// Whether new records would have to wait for a piece that has failed.
+    pub(crate) fn is_stuck(&self) -> bool {
+        let is_in_the_way = |piece: &Piece| piece.is_repeat() && !piece.is_held();
+        self.window.pieces().iter().any(is_in_the_way) || self.window.is_full_of_held()
+    }
+
+    /// Whether the next request may be waiting for a response.
     pub(crate) fn is_searching(&self) -> bool {
-        let has_next =
-            |batch: &Batch| batch.payloads.len() > 1 || matches!(batch.state, State::Due(_));
-        self.window.apart() > 0 || self.trials.is_running() || self.batches().any(has_next)
+        let has_next = |piece: &Piece| !piece.is_in_flight() || piece.history.trouble.is_some();
+        self.has_late() || self.window.pieces().iter().any(has_next)
     }
 
-    /// Adds the flow's batches and refused series to the gauges.
+    /// Adds the flow's pieces and refused series to the gauges.
     pub(crate) fn add_to(&self, stats: &mut QueueStats) {
-        let idle = self.retries.each().filter(|one| one.batch.is_none());
-        let payloads = self
-            .all_batches()
-            .flat_map(|batch| &batch.payloads)
-            .chain(idle.map(|one| &one.payload));
-        stats.samples_pending += self.deferred.samples.values().sum::<u64>();
-        stats.samples_pending += payloads.map(|one| u64::from(one.samples())).sum::<u64>();
-        stats.batches_pending += self.window.active().len() as u32;
+        for piece in self.window.pieces() {
+            stats.samples_pending += u64::from(piece.payload.samples());
+            stats.batches_pending += 1;
+        }
         stats.samples_per_send = stats.samples_per_send.min(self.size.samples());
-        stats.series_refused += self.refusals.blamed() as u64;
+        stats.series_refused += self.suspects.refused_alone() as u64;
     }
 
     /// The series that have failed alone, of one target or of all.
@@ -244,17 +269,15 @@ impl Flow {
         &self,
         target: Option<u64>,
     ) -> impl Iterator<Item = &RefusedSeries> {
-        let own = self
-            .retries
-            .each()
-            .filter(move |one| target.is_none_or(|key| key == one.payload.slices[0].target));
-        own.flat_map(|one| &one.shown)
-            .chain(self.refusals.shown(target))
+        let pieces = self.window.pieces().iter();
+        let wanted = pieces.filter(move |piece| target.is_none_or(|key| piece.targets == [key]));
+        let held = wanted.filter_map(|piece| piece.shown.as_deref());
+        held.chain(self.suspects.shown(target))
     }
 
-    /// A deferred series that the log should name.
-    pub(crate) fn take_deferred_notice(&mut self) -> Option<RefusedSeries> {
-        self.reports.take_deferred()
+    /// A series that holds its target, and that the log should name.
+    pub(crate) fn take_held_notice(&mut self) -> Option<RefusedSeries> {
+        self.reports.take_held()
     }
 
     /// The latest response and the latest error response.

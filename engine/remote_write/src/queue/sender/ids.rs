@@ -14,8 +14,8 @@ impl RequestIds {
         RequestId(self.0 - 1)
     }
 
-    /// How many numbers have been taken.
-    pub(super) fn count(&self) -> u64 {
-        self.0
+    /// The number that the next request will get.
+    pub(super) fn upcoming(&self) -> RequestId {
+        RequestId(self.0)
     }
 }

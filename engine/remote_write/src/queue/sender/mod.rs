@@ -1,48 +1,40 @@
 //! Takes closed batches, and sends each until the receiver has stored or refused all of it.
 //!
-//! `send` makes the requests and `answer` acts on the responses, by these rules:
+//! The sender does not try to find out why a request has failed. It divides what fails, holds the
+//! targets that keep failing, and drops only a small piece that the receiver has refused.
 //!
-//! - A request that keeps failing becomes `plain`.
-//! - If others pass meanwhile, the `trouble` stays with its samples, which wait in the log.
-//! - Samples are dropped only on evidence, which `witness` gets. A refused request is divided by
-//!   `age` before `search` divides it by series.
-//!
-//! After a refusal, `arrival` tests whether the samples were stored before, and `trial` finds out
-//! whether searching is needed at all. `questions` makes the requests that only ask. The other
-//! modules hold state for these.
+//! The `window` has the `piece`s in order, and `send` makes requests of them, as fast as `pacing`
+//! allows. A response goes through `forms`, and then to `answer`, which acts on its `Verdict`:
+//! `outcome` counts what was stored, `repeat` sends again after a pause, and `refusal` divides or
+//! drops. The other modules hold state for these.
 
-mod age;
-mod age_probe;
 mod answer;
-mod arrival;
-mod budget;
-mod culprits;
-mod deferred;
+mod canary;
+mod credit;
+mod division;
 mod flow;
+mod forms;
 mod ids;
 mod metadata_requests;
 mod negotiation;
-mod plain;
-mod questions;
-mod refusals;
+mod outcome;
+mod pacing;
+mod piece;
+mod refusal;
+mod repeat;
 mod reports;
-mod retries;
-mod search;
 mod send;
 mod sent;
 mod size;
-mod trial;
-mod trouble;
+mod suspects;
 mod window;
-mod witness;
 
-pub(super) use deferred::Awaited;
 pub(super) use flow::Flow;
 pub use ids::RequestId;
-pub use refusals::RefusedSeries;
-pub(super) use send::Outbox;
+pub(super) use send::{Closed, Outbox};
 pub(super) use size::SizeLimit;
-pub(super) use window::Closed;
+pub use suspects::RefusedSeries;
+pub(super) use suspects::Unsent;
 
 use super::batch::Span;
 use super::causes::{Cause, Counters};
@@ -54,12 +46,12 @@ use crate::compress::request::{Compressor, Form};
 use ahash::AHashMap;
 use ids::RequestIds;
 use negotiation::ProtocolNegotiation;
-use plain::BATCHES_IN_OUTAGE_MAX;
-use refusals::Refusals;
 use ringscrape_model::settings::Endpoint;
 use ringscrape_wal::scrape::Position;
 use std::sync::Arc;
-use window::State;
+
+/// While requests fail, no batch is taken if this many pieces are not held.
+const PIECES_IN_OUTAGE_MAX: usize = 4;
 
 /// The last of a queue's three parts.
 #[derive(Debug)]
@@ -70,10 +62,9 @@ pub(super) struct Sender {
     negotiation: ProtocolNegotiation,
     stats: Counters,
     flow: Box<Flow>,
-    /// Series may be deferred only if the parts of the cursor are saved, which say which they are.
-    pub(super) may_defer: bool,
-    /// The requests of all shards' searches, and how many they may be in a second.
-    pub(super) all_searches: Option<(Arc<Rate>, f64)>,
+    /// The requests that come of paid divisions, and how many they may be in a second.
+    searches: Arc<Rate>,
+    searches_per_s: f64,
 }
 
 impl Sender {
@@ -84,41 +75,28 @@ impl Sender {
             ids: RequestIds::default(),
             negotiation: ProtocolNegotiation::new(&options.endpoint),
             stats: Counters::default(),
-            may_defer: false,
-            all_searches: None,
             flow: Box::new(Flow::new(options, now)),
+            searches: Arc::default(),
+            searches_per_s: options.isolation_requests_per_s,
         }
+    }
+
+    /// Replaces the queue's own limit on the requests of searches by one for several queues.
+    pub(super) fn share_searches(&mut self, rate: Arc<Rate>, per_s: f64) {
+        self.searches = rate;
+        self.searches_per_s = per_s;
     }
 
     pub(super) fn counted(&self) -> &Counters {
         &self.stats
     }
 
-    /// Applies new settings, forgets what was learned of the receiver, and makes all retries due.
+    /// Applies new settings, forgets what was learned of the receiver, and makes all repeats due.
     pub(super) fn reconfigure(&mut self, endpoint: Arc<Endpoint>, now: Now) {
         self.negotiation = ProtocolNegotiation::new(&endpoint);
         self.endpoint = endpoint;
-        for sequence in self.flow.window.active().to_vec() {
-            let backoff = self.backoff();
-            let batch = self.flow.window.get_mut(sequence);
-            batch.backoff = backoff;
-            if let State::Due(due_ms) = &mut batch.state {
-                *due_ms = now.monotonic_ms;
-                batch.question = None;
-            }
-        }
-        let flow = &mut self.flow;
-        // With new labels or a new receiver, series that were refused may be accepted.
-        flow.refusals = Refusals::default();
-        flow.rounds = Default::default();
-        flow.retries.end_pause();
-        flow.trials.reset();
-        flow.size = SizeLimit::new(&self.endpoint);
-        flow.deferred_size = flow.size;
-        flow.evidence.doubt();
-        flow.end_pause();
-        flow.reports.forget_fallback();
-        flow.schedule_metadata(&self.endpoint, now);
+        let backoff = self.backoff();
+        self.flow.reconfigure(&self.endpoint, backoff, now);
     }
 
     fn backoff(&self) -> Backoff {
@@ -152,36 +130,26 @@ impl Sender {
         &self.flow.size
     }
 
-    /// Whether neither a pause nor a trial keeps batches from being sent.
+    /// Whether neither a pause nor an older piece keeps a new batch from being sent.
     pub(super) fn takes_batches(&self, now: Now) -> bool {
-        self.flow.paused_until_ms(now).is_none() && !self.flow.trials.is_running()
+        let pieces = self.flow.window.pieces();
+        self.flow.pacing.allows(false, now.monotonic_ms)
+            && !pieces.iter().any(|piece| piece.keeps_its_turn())
     }
 
-    /// Whether the number of unfinished batches allows another.
+    /// Whether the pieces leave room for another batch.
     pub(super) fn has_room(&self) -> bool {
-        let (window, reports) = (&self.flow.window, &self.flow.reports);
-        let mut batches_max = self.endpoint.queue.requests_in_flight_max.max(1) as usize;
-        if reports.is_retrying() {
-            batches_max = batches_max.min(BATCHES_IN_OUTAGE_MAX);
+        let mut pieces_max = self.endpoint.queue.requests_in_flight_max.max(1) as usize;
+        if self.flow.pacing.is_outage() {
+            pieces_max = pieces_max.min(PIECES_IN_OUTAGE_MAX);
         }
-        window.active().len() - window.apart() < batches_max
+        let window = &self.flow.window;
+        window.unheld_pieces() < pieces_max && !window.is_full_of_held()
     }
 
     /// Whether the open batch, which has these `targets`, may be sent now.
-    pub(super) fn can_take(&mut self, targets: &AHashMap<u64, Span>, is_full: bool) -> bool {
-        let window = &mut self.flow.window;
-        let keys = targets.keys().take_while(|_| window.apart() > 0);
-        let aside = keys.filter(|key| window.is_aside(**key)).count();
-        // Without progress, other targets or newer samples are needed as witnesses.
-        let is_needed = || {
-            self.flow.outage.is_some()
-                && !self.flow.budget.is_full()
-                && (aside < targets.len()
-                    || targets.keys().any(|key| window.has_only_refused(*key)))
-        };
-        (aside == 0 || is_needed() || self.flow.budget.has_room(is_full || aside < targets.len()))
-            && !window.conflicts(targets)
-            && self.has_room()
+    pub(super) fn can_take(&mut self, targets: &AHashMap<u64, Span>, now: Now) -> bool {
+        !self.blocks_any(targets) && self.has_room() && self.takes_batches(now)
     }
 
     /// Whether a batch with these records of a target would have to wait for an earlier one.
@@ -194,16 +162,17 @@ impl Sender {
         self.flow.window.conflicts(targets)
     }
 
-    /// Drops the batches that begin before `until` and wait for a retry. Those in flight may still
-    /// arrive.
+    /// Drops the pieces that begin before `until`. Those in flight may still arrive.
     pub(super) fn lose(&mut self, until: Position, cause: Cause) {
-        for sequence in self.flow.window.active().to_vec() {
-            let batch = self.flow.window.get(sequence);
-            if matches!(batch.state, State::Due(_)) && batch.first() < until {
-                self.drop_batch(sequence, cause);
-            }
+        let window = &mut self.flow.window;
+        for piece in window.expire(|piece| piece.payload.first() < until) {
+            // The log counts the deleted records of late targets, by the parts of the cursor.
+            let slices = piece.payload.slices.iter();
+            let uncounted =
+                slices.filter(|slice| slice.position >= until || !window.is_late(slice.target));
+            let samples = uncounted.map(|slice| u64::from(slice.samples)).sum();
+            self.stats.drop_samples(cause, samples);
         }
-        self.lose_deferred(until, cause);
     }
 
     pub(super) fn counters(&mut self) -> &mut Counters {

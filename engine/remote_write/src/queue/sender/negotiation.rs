@@ -86,14 +86,6 @@ impl ProtocolNegotiation {
         self.choice == Choice::Doubted
     }
 
-    /// Notes that the receiver has taken a question in `form`. If that is not 2.0, a refusal of
-    /// 2.0 may still be about the protocol, and must not cost samples.
-    pub(super) fn note_question_taken(&mut self, form: Form) {
-        if self.choice == Choice::Preferred && form.message != self.preferred.message {
-            self.choice = Choice::Doubted;
-        }
-    }
-
     /// The form of new batches.
     pub(super) fn form(&self) -> Form {
         match self.choice {
@@ -118,17 +110,8 @@ impl ProtocolNegotiation {
 
     /// Falls back and returns true if the response says that the preferred form is unsupported.
     pub(super) fn is_unsupported(&mut self, form: Form, result: &SendResult, now_ms: u64) -> bool {
-        let is_unsupported = form != self.fallback
-            && match result.status() {
-                Some(415) => true,
-                // The receiver has read the body as an empty 1.0 message.
-                Some(200..=299) => {
-                    form.message == Message::V2
-                        && result.written().is_none()
-                        && !result.is_deduplicated()
-                }
-                _ => false,
-            };
+        let is_unsupported =
+            form != self.fallback && (result.status() == Some(415) || result.has_ignored(form));
         // After a reload, the form may be neither of the two.
         if is_unsupported && form == self.preferred {
             self.fall_back(true, now_ms);

@@ -22,14 +22,12 @@ pub(super) struct Reports {
     /// For each cause of dropping samples: the number not yet reported, and the earliest time for
     /// the next notice.
     dropped: [(u32, u64); DropCause::ALL.len()],
-    /// Whether a request had to be retried since the last progress.
-    is_retrying: bool,
     /// During an outage of the receiver, the earliest time for the next notice about retries.
     retrying_quiet_until_ms: Option<u64>,
     unwritten_quiet_until_ms: u64,
-    /// A deferred series to report, and when the latest one was.
-    deferred: Option<RefusedSeries>,
-    deferred_ms: Option<u64>,
+    /// A series to report that holds its target, and when the latest one was.
+    held: Option<RefusedSeries>,
+    held_ms: Option<u64>,
     /// Whether the fallback from remote write 2.0 to 1.0 has been reported.
     has_fallen_back: bool,
 }
@@ -42,10 +40,6 @@ impl Reports {
     /// The latest response, and the latest one that was an error.
     pub(super) fn answers(&self) -> (Option<&LastAnswer>, Option<&LastAnswer>) {
         (self.last_answer.as_ref(), self.last_error.as_ref())
-    }
-
-    pub(super) fn is_retrying(&self) -> bool {
-        self.is_retrying
     }
 
     /// Keeps the response for the status page.
@@ -89,10 +83,6 @@ impl Reports {
         });
     }
 
-    pub(super) fn note_progress(&mut self) {
-        self.is_retrying = false;
-    }
-
     /// Notes that the receiver has stored samples, and that no request is stuck.
     pub(super) fn note_recovered(&mut self) {
         if self.retrying_quiet_until_ms.take().is_some() {
@@ -101,7 +91,6 @@ impl Reports {
     }
 
     pub(super) fn note_retry(&mut self, result: &SendResult, now: Now) {
-        self.is_retrying = true;
         let quiet_until_ms = self.retrying_quiet_until_ms.unwrap_or_default();
         if now.monotonic_ms >= quiet_until_ms {
             self.retrying_quiet_until_ms = Some(now.monotonic_ms + RETRYING_QUIET_MS);
@@ -111,7 +100,6 @@ impl Reports {
     }
 
     pub(super) fn note_config_fault(&mut self, result: &SendResult) {
-        self.is_retrying = true;
         self.retrying_quiet_until_ms.get_or_insert(0);
         if let SendResult::Status { code, reason, .. } = result {
             let (code, reason) = (*code, shown(reason));
@@ -120,22 +108,23 @@ impl Reports {
     }
 
     /// Notes a series that has failed alone. One that is new is reported sooner.
-    pub(super) fn note_deferred(&mut self, series: &RefusedSeries, now: Now) {
+    pub(super) fn note_held(&mut self, series: &RefusedSeries, now: Now) {
         let quiet_ms = if series.times == 1 {
             RETRYING_QUIET_MS
         } else {
             UNWRITTEN_QUIET_MS
         };
         if self
-            .deferred_ms
+            .held_ms
             .is_none_or(|at_ms| now.monotonic_ms >= at_ms + quiet_ms)
         {
-            (self.deferred, self.deferred_ms) = (Some(series.clone()), Some(now.monotonic_ms));
+            self.held = Some(series.clone());
+            self.held_ms = Some(now.monotonic_ms);
         }
     }
 
-    pub(super) fn take_deferred(&mut self) -> Option<RefusedSeries> {
-        self.deferred.take()
+    pub(super) fn take_held(&mut self) -> Option<RefusedSeries> {
+        self.held.take()
     }
 
     pub(super) fn note_fallback(&mut self, result: &SendResult) {

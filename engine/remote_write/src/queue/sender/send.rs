@@ -1,24 +1,17 @@
-//! Creates the requests for batches and metadata that are due.
+//! Creates the requests for the pieces and the metadata that are due.
 
 use super::Sender;
-use super::window::{Closed, Kind, Question, State};
-use super::witness::QUIET_MS;
-use crate::compress::request::{Compression, Form, Message};
-use crate::compress::v2::rewrite::fit_first_version;
+use super::division::Division;
+use super::piece::{History, Piece, StandIn, State};
+use super::window::Readiness;
+use crate::compress::request::{Compression, Form};
 use crate::encode::metadata::Metadata;
-use crate::queue::batch::{Payload, Series};
+use crate::encode::replica::Replica;
+use crate::queue::batch::Payload;
 use crate::queue::causes::Cause;
-use crate::queue::retry::SendResult;
 use crate::queue::{Now, Request, replicas};
-use ahash::AHashSet;
-use std::collections::VecDeque;
-
-/// A queue with deferred series is polled at least this often.
-const DEFERRED_LOOK_MS: u64 = 250;
-/// Up to this many suspects are sent one by one.
-const FEW_SUSPECTS: usize = 8;
-/// A batch that is aside is divided by target if it has more payloads.
-const QUEUED_MAX: usize = 4;
+use ahash::AHashMap;
+use ringscrape_wal::scrape::Position;
 
 /// Collects the requests of one poll.
 #[derive(Debug)]
@@ -26,418 +19,258 @@ pub(crate) struct Outbox<'a> {
     requests: &'a mut Vec<Request>,
     /// How many more may be started.
     free: u32,
-    /// Whether a trial may start its request, for which all others wait.
-    allows_trial: bool,
-    /// When the next plain batch is due.
-    due_ms: Option<u64>,
 }
 
 impl<'a> Outbox<'a> {
     pub(crate) fn new(requests: &'a mut Vec<Request>, free: u32) -> Self {
-        Self {
-            requests,
-            free,
-            allows_trial: false,
-            due_ms: None,
-        }
+        Self { requests, free }
     }
 
     pub(crate) fn is_full(&self) -> bool {
         self.free == 0
     }
+
+    fn push(&mut self, request: Request) {
+        self.free -= 1;
+        self.requests.push(request);
+    }
 }
 
-/// Whether these suspects are worth a request each. Those with their own time are never left out.
-fn are_few(suspects: &Payload) -> bool {
-    let all = suspects.list();
-    all.len() > 1
-        && !suspects.is_examined()
-        && !all.iter().any(Series::has_own_time)
-        && AHashSet::from_iter(all.iter().map(|one| one.hash)).len() <= FEW_SUSPECTS
+/// A batch that has just been closed.
+#[derive(Debug)]
+pub(crate) struct Closed {
+    pub(crate) payload: Payload,
+    /// The replicas of those targets that have any.
+    pub(crate) replicas: AHashMap<u64, Replica>,
+    /// The log position after the last record.
+    pub(crate) end: Position,
+    pub(crate) timestamp_ms_newest: i64,
 }
 
 impl Sender {
-    /// Begins a poll by sending what goes before new batches: retries, some searches and metadata.
+    /// Begins a poll by sending what goes before new batches: older pieces, and metadata.
     pub(crate) fn begin_poll(&mut self, metadata: &mut Metadata, now: Now, out: &mut Outbox<'_>) {
-        let flow = &mut self.flow;
-        flow.budget.refill(now.monotonic_ms);
-        flow.refusals.sweep(now.monotonic_ms);
-        flow.trials.expire(now);
-        flow.size.is_read_early = flow.window.has_aside();
-        out.allows_trial = !out.is_full() && flow.paused_until_ms(now).is_none();
-        if !self.takes_batches(now) {
-            out.free = 0;
+        self.flow.suspects.sweep(now.monotonic_ms);
+        if let Some(min_ms) = self.timestamp_ms_min(now) {
+            let is_too_old = |piece: &Piece| piece.history.timestamp_ms_newest < min_ms;
+            for piece in self.flow.window.expire(is_too_old) {
+                let samples = piece.payload.samples();
+                self.stats.drop_samples(Cause::TooOld, samples.into());
+            }
         }
-        if !self.flow.deferred.is_empty() {
-            self.queue_retries(now);
-        }
-        out.due_ms = self.send_some(now, out, false);
-        (self.flow.budget).set_bytes_apart(self.flow.window.bytes_apart());
-        // Searches for refused series may take some request slots now, and at the end of the poll
-        // any that are still free.
-        let withheld = out.free - self.flow.budget.reserved(out.free);
-        out.free -= withheld;
-        self.send_apart(now, out);
-        out.free += withheld;
+        self.flow.window.hold_troubled(now.monotonic_ms);
+        self.send_due(false, now, out);
         self.send_metadata(metadata, now, out);
     }
 
-    /// Ends a poll by giving the free slots to searches and trials. Returns when to poll again.
+    /// Ends a poll by giving the free slots to held pieces. Returns when to poll again.
     pub(crate) fn end_poll(&mut self, now: Now, mut out: Outbox<'_>) -> Option<u64> {
-        let apart_due_ms = self.send_apart(now, &mut out);
-        if out.allows_trial {
-            self.send_trial(out.requests);
-        }
-        let metadata_due_ms = self.flow.metadata_requests.due_ms();
-        let paused_until_ms = self.flow.paused_until_ms(now);
-        let look_ms =
-            (!self.flow.deferred.is_empty()).then_some(now.monotonic_ms + DEFERRED_LOOK_MS);
-        let due_ms = [
-            look_ms,
-            out.due_ms,
-            apart_due_ms,
-            metadata_due_ms,
-            paused_until_ms,
-        ];
-        due_ms.into_iter().flatten().min()
+        self.send_due(true, now, &mut out);
+        let pieces = self.flow.window.pieces().iter();
+        let of_piece = |piece: &Piece| {
+            let due_ms = match piece.state {
+                State::Due(due_ms) if piece.history.is_searched => {
+                    Some(due_ms.max(self.searches.free_ms()))
+                }
+                State::Due(due_ms) => Some(due_ms),
+                _ => None,
+            };
+            [due_ms, piece.hold().map(|(from_ms, _)| from_ms)]
+        };
+        let pieces_ms = pieces.flat_map(of_piece).flatten();
+        let future_ms = pieces_ms.filter(|at_ms| *at_ms > now.monotonic_ms);
+        future_ms
+            .chain(self.flow.pacing.next_ms(now.monotonic_ms))
+            .chain(self.flow.metadata_requests.due_ms())
+            .min()
     }
 
-    /// Takes a new batch and sends it. `can_take` must have held, and `out` must not be full.
-    pub(crate) fn take(
-        &mut self,
-        payload: Payload,
-        mut closed: Closed,
-        now: Now,
-        out: &mut Outbox<'_>,
-    ) {
-        self.stats.bytes_raw += payload.raw_len as u64;
+    /// Takes a new batch and sends it. `can_take` must have held.
+    pub(crate) fn take(&mut self, closed: Closed, now: Now, out: &mut Outbox<'_>) {
+        self.stats.bytes_raw += closed.payload.raw_len as u64;
         self.flow.sent.extend_to(closed.end);
-        if self.drop_unsent(&payload, closed.timestamps_ms.1, now) {
-            return;
+        let history = History::new(self.backoff(), closed.timestamp_ms_newest);
+        for payload in replicas::separate(closed.payload, &closed.replicas, &mut self.compressor) {
+            let piece = Piece::new(payload, history, State::Due(now.monotonic_ms));
+            self.flow.window.push(piece);
         }
-        let replicas = std::mem::take(&mut closed.replicas);
-        if replicas.is_empty() {
-            return self.add_batch([payload].into(), closed, now, out);
-        }
-        self.flow.has_replicas = true;
-        for payloads in replicas::separate(payload, &replicas, &mut self.compressor) {
-            let keys = AHashSet::from_iter(payloads.iter().flat_map(Payload::targets));
-            let targets = closed.targets.iter().filter(|(key, _)| keys.contains(key));
-            let own = Closed {
-                targets: targets.copied().collect(),
-                replicas: Default::default(),
-                ..closed
-            };
-            self.add_batch(payloads, own, now, out);
-        }
+        self.send_due(false, now, out);
     }
 
-    fn add_batch(
-        &mut self,
-        mut payloads: VecDeque<Payload>,
-        mut closed: Closed,
-        now: Now,
-        out: &mut Outbox<'_>,
-    ) {
-        let (backoff, now_ms) = (self.backoff(), now.monotonic_ms);
-        let (flow, compressor) = (&mut self.flow, &mut self.compressor);
-        if flow.window.apart() > 0 {
-            let count = closed.targets.len();
-            flow.window.pass_on(&mut closed, &mut payloads, compressor);
-            if closed.targets.len() < count {
-                flow.budget.note_added_apart();
-            }
-            if payloads.is_empty() {
-                return;
-            }
-        }
-        let sequence = flow.window.push(closed, payloads, backoff, now_ms);
-        if !out.is_full() && self.prepare(sequence) && !self.waits_for_quiet(sequence, now) {
-            self.start(sequence, now, out);
-        }
-    }
-
-    /// Sends the due payloads of batches that search for or retry refused series. Returns when the
-    /// next is due.
-    fn send_apart(&mut self, now: Now, out: &mut Outbox<'_>) -> Option<u64> {
-        match self.flow.window.apart() {
-            0 => None,
-            _ => self.send_some(now, out, true),
-        }
-    }
-
-    /// Sends the due payloads of the batches that are apart, or else of the plain ones. Returns
-    /// when the next is due.
-    fn send_some(&mut self, now: Now, out: &mut Outbox<'_>, are_apart: bool) -> Option<u64> {
-        let mut next_due_ms: Option<u64> = None;
-        let mut later = |at_ms: u64| {
-            next_due_ms = Some(next_due_ms.map_or(at_ms, |next| next.min(at_ms)));
-        };
-        let mut active = self.flow.window.active().to_vec();
-        if are_apart {
-            // They take turns, and a search within one target holds up no other target.
-            let window = &self.flow.window;
-            active.sort_by_key(|at| {
-                (
-                    window.get(*at).is_searched && window.get(*at).kind == Kind::Aside,
-                    window.get(*at).state,
-                )
-            });
-        }
-        active.reverse();
-        while let Some(sequence) = active.pop() {
-            let batch = self.flow.window.get(sequence);
-            let State::Due(due_ms) = batch.state else {
-                continue;
-            };
-            if (batch.kind != Kind::Plain) != are_apart {
-                continue;
-            }
-            if due_ms > now.monotonic_ms {
-                later(due_ms);
-            } else if self.is_too_old(sequence, now) {
-                self.drop_batch(sequence, Cause::TooOld);
-            } else if !out.is_full() {
-                self.join_backlog(sequence);
-                if !self.prepare(sequence) {
-                    // It may wait for another batch, which must not wait for it.
-                    self.flow.alone.take_if(|alone| *alone == sequence);
-                } else if self.waits_for_quiet(sequence, now) {
-                    later(now.monotonic_ms + QUIET_MS);
-                } else if let Some(later_ms) = self.search_wait(sequence, now) {
-                    later(later_ms);
-                } else if let Some(first) = self.fork(sequence, now) {
-                    self.start(first, now, out);
-                    active.push(sequence);
-                } else {
-                    self.start(sequence, now, out);
-                }
-            }
-        }
-        next_due_ms
-    }
-
-    /// Joins the payloads that have queued up behind a search. A backlog would otherwise take a
-    /// request for each scrape of each target.
-    fn join_backlog(&mut self, sequence: u64) {
-        let (flow, batch) = (&self.flow, self.flow.window.get(sequence));
-        if batch.kind != Kind::Aside
-            || batch.payloads.len() <= QUEUED_MAX
-            || batch.attempt > 0
-            || batch.question.is_some()
-            || flow.has_replicas
+    fn send_due(&mut self, are_slots_left: bool, now: Now, out: &mut Outbox<'_>) {
+        while !out.is_full()
+            && let Some(index) = self.next_piece(are_slots_left, now)
         {
-            return;
-        }
-        let (mut series, mut bytes, mut latest) = (0, 0, None);
-        let fits = |one: &&Payload| {
-            (series, bytes) = (series + one.series, bytes + one.raw_len);
-            let last = one.slices.iter().map(|slice| slice.position).max();
-            std::mem::replace(&mut latest, last) < one.first
-                && flow.size.fitting(series, bytes) == series
-                && one.can_join(&batch.payloads[0])
-                && !flow.window.has_older(sequence, one)
-        };
-        if let count @ 2.. = batch.payloads.iter().take_while(fits).count() {
-            let payloads = &mut self.flow.window.get_mut(sequence).payloads;
-            let parts = Vec::from_iter(payloads.drain(..count));
-            payloads.push_front(Payload::join(&parts, &mut self.compressor));
+            if self.prepare(index, now) {
+                self.start(index, now, out);
+            }
         }
     }
 
-    /// See `Window::fork`. While requests fail or are searched, they go one at a time.
-    fn fork(&mut self, sequence: u64, now: Now) -> Option<u64> {
-        let (flow, batch) = (&self.flow, self.flow.window.get(sequence));
-        let is_calm = flow.outage.is_none()
-            && flow.alone.is_none()
-            && flow.size.samples() >= flow.size.plain();
-        let is_new = batch.attempt == 0 && batch.failure.is_none() && batch.question.is_none();
-        if !is_calm || !is_new || batch.kind == Kind::Deferred || batch.payloads[0].is_examined() {
-            return None;
-        }
-        if batch.kind == Kind::Aside && batch.payloads.len() > QUEUED_MAX {
-            // Targets that share a batch would go one after the other for as long as it lasts.
-            let (first, mut others) = (
-                batch.payloads[0].targets(),
-                batch.payloads[QUEUED_MAX].targets(),
-            );
-            others.retain(|key| !first.contains(key));
-            if !others.is_empty() {
-                self.flow.window.set_aside(
-                    sequence,
-                    &others,
-                    &mut self.compressor,
-                    now.monotonic_ms,
-                );
+    /// The piece whose turn it is, which is usually the oldest that is due. Held pieces may never
+    /// pass, so their repeats take turns with each other, and get at most every second request
+    /// unless slots are left.
+    fn next_piece(&self, are_slots_left: bool, now: Now) -> Option<usize> {
+        let now_ms = now.monotonic_ms;
+        let mut oldest = None;
+        let mut held = Vec::new();
+        for (index, piece) in self.flow.window.pieces().iter().enumerate() {
+            if piece.has_canary_due(now_ms) {
+                return Some(index);
             }
-        }
-        self.fit_payload(sequence);
-        self.flow.window.fork(sequence, now.monotonic_ms)
-    }
-
-    /// Takes out of the batch's first payload what is not to be sent with it. Returns false if the
-    /// batch has ended by that, or has to wait for another.
-    fn prepare(&mut self, sequence: u64) -> bool {
-        while self.drop_custom_buckets(sequence) && !self.flow.window.is_ahead(sequence) {
-            let (flow, compressor) = (&mut *self.flow, &mut self.compressor);
-            let (batch, refusals) = (flow.window.get_mut(sequence), &flow.refusals);
-            if (flow.deferred.lets_all_pass() && refusals.is_empty()) || batch.question.is_some() {
-                return true;
-            }
-            let mut first = batch.payloads.pop_front();
-            if batch.kind != Kind::Deferred {
-                first = first.and_then(|payload| flow.deferred.leave_out(payload, compressor));
-            }
-            let mut parts = [first, None];
-            if let Some(payload) =
-                parts[0].take_if(|one| batch.attempt == 0 && refusals.concern(one))
+            if let State::Due(due_ms) = piece.state
+                && due_ms <= now_ms
+                && self.flow.pacing.allows(piece.is_repeat(), now_ms)
+                && (!piece.history.is_searched || self.searches.free_ms() <= now_ms)
             {
-                let are_clear =
-                    Vec::from_iter(payload.list().iter().map(|one| !refusals.is_suspect(one)));
-                batch.is_uneven |= are_clear.contains(&false) && payload.has_a_target_twice();
-                let [clear, mut suspects] = payload.divide(compressor, &are_clear);
-                // Their refusal is expected, and no reason to try another form.
-                if let Some(payload) = &mut suspects {
-                    payload.is_plain = true;
-                    payload.has_tried_other_form |= clear.is_some();
-                }
-                let is_sent = |series: &Series| {
-                    let is_left_out = refusals.is_left_out(series);
-                    self.stats.drop_samples(
-                        Cause::Refused,
-                        u64::from(is_left_out) * u64::from(series.samples),
-                    );
-                    !is_left_out
-                };
-                parts = [
-                    clear,
-                    suspects.and_then(|all| all.retain(compressor, is_sent)),
-                ];
-                // Only a sample that goes alone at its first attempt can blame its series.
-                if let [None, Some(few)] = &parts
-                    && flow.budget.can_spare(FEW_SUSPECTS as u32)
-                    && !flow.sent.may_be_resent(&few.slices[0])
-                    && are_few(few)
-                {
-                    flow.budget.spend_on_suspects(0);
-                    parts = few.split(compressor, |index, _| index == 0);
+                match piece.is_held() && piece.is_repeat() {
+                    true => held.push((piece.standing, due_ms, index)),
+                    false => oldest = oldest.or(Some(index)),
                 }
             }
-            if parts.iter().any(Option::is_some) {
-                self.put_parts(sequence, parts);
-                return true;
+            if piece.keeps_its_turn() {
+                break;
+            }
+        }
+        let held = held.into_iter().min().map(|(.., index)| index);
+        match self.flow.has_repeated_held {
+            true => oldest.or(held.filter(|_| are_slots_left)),
+            false => held.or(oldest),
+        }
+    }
+
+    /// Returns whether a piece can be sent as it is. If not, it is split or has to wait.
+    fn prepare(&mut self, index: usize, now: Now) -> bool {
+        let piece = self.flow.window.get_mut(index);
+        if !piece.has_canary_due(now.monotonic_ms) {
+            let is_canary = |stand_in: &mut StandIn| matches!(stand_in, StandIn::Canary(_));
+            piece.stand_in.take_if(is_canary);
+        }
+        if piece.stand_in.is_some() {
+            return true;
+        }
+        match self.flow.window.readiness(index) {
+            Readiness::Ready => {
+                return !(self.drop_custom_buckets(index)
+                    || self.separate_suspects(index)
+                    || self.cut_to_size(index));
+            }
+            Readiness::Waits => self.flow.window.get_mut(index).state = State::Waiting,
+            Readiness::Mixed(first) => {
+                let payload = &self.flow.window.get(index).payload;
+                let parts = payload.split_slices(&mut self.compressor, |slice| {
+                    first.contains(&slice.position)
+                });
+                self.flow.window.split(index, parts);
             }
         }
         false
     }
 
-    /// Uses a free slot of `out` to put the first payload of a batch in flight. During a trial the
-    /// payload stays due instead.
-    fn start(&mut self, sequence: u64, now: Now, out: &mut Outbox<'_>) {
-        out.free -= 1;
-        if self.waits_for_trial(sequence) {
-            return;
-        }
-        let (tries, batch) = (&mut self.flow.tries, self.flow.window.get_mut(sequence));
-        if let Some(at_ms) = tries
-            .canary_ms
-            .filter(|_| !std::mem::take(&mut tries.needs_record))
+    /// Splits a piece whose series are not suspected alike. Returns whether it did.
+    fn separate_suspects(&mut self, index: usize) -> bool {
+        let piece = self.flow.window.get_mut(index);
+        let suspects = &self.flow.suspects;
+        if std::mem::replace(&mut piece.history.is_sorted, true)
+            || !suspects.concern(&piece.targets)
         {
-            batch.question = Some((Question::Try(at_ms), SendResult::TimedOut));
+            return false;
         }
-        let (body, form, samples) = match batch.question {
-            Some((question, _)) => self.encode_question(sequence, question, now),
+        let all = piece.payload.list();
+        let division = Division::by_suspicion(&all, suspects);
+        // A refusal of suspects is expected, and no reason to try another form.
+        piece.history.is_plain |= division.is_none() && suspects.has(&all[0]);
+        let Some(division) = division else {
+            return false;
+        };
+        self.divide(index, &division);
+        let rest = self.flow.window.get_mut(index + 1);
+        rest.history.is_sorted = false;
+        rest.has_tried_other_form = true;
+        true
+    }
+
+    pub(super) fn divide(&mut self, index: usize, division: &Division) {
+        let payload = &self.flow.window.get(index).payload;
+        let is_first = |series: u32, _: &[u8]| division.are_first[series as usize];
+        let parts = payload.split(&mut self.compressor, is_first);
+        self.flow.window.split(index, parts);
+    }
+
+    /// Gives a piece the form that holds now, and cuts it if it is then too large. A failure or a
+    /// reload may have changed both since it was encoded. Returns whether it was cut.
+    pub(super) fn cut_to_size(&mut self, index: usize) -> bool {
+        let Piece {
+            payload, history, ..
+        } = self.flow.window.get_mut(index);
+        if history.is_plain || payload.form != self.negotiation.form() {
+            payload.transform(self.negotiation.plain(), &mut self.compressor);
+        }
+        let mut fitting = self.flow.size.fitting(payload.series, payload.raw_len);
+        if fitting >= payload.series {
+            return false;
+        }
+        // Points whose series are far apart can make a batch of a whole record. Its rest must not
+        // be compressed again for each request.
+        if payload.otlp.is_some() {
+            fitting *= (payload.series / fitting).div_ceil(2);
+        }
+        let parts = payload.split(&mut self.compressor, |series, _| series < fitting);
+        self.flow.window.split(index, parts);
+        true
+    }
+
+    /// Uses a free slot of `out` to put a piece, or its stand-in, in flight.
+    fn start(&mut self, index: usize, now: Now, out: &mut Outbox<'_>) {
+        let flow = &mut *self.flow;
+        let piece = flow.window.get_mut(index);
+        if let Some(at_ms) = flow.tries.canary_ms
+            && !std::mem::take(&mut flow.tries.needs_record)
+        {
+            piece.stand_in = Some(StandIn::Try(at_ms));
+        }
+        let (body, form, samples) = match piece.stand_in {
             None => {
-                // Each guess that fails would cost samples now.
-                batch.payloads[0].is_plain |= self.flow.ages.has_edge(now);
-                self.cut_at_edge(sequence, now);
-                self.with_size_of(sequence, |sender| sender.fit_payload(sequence));
-                let payload = &self.flow.window.get(sequence).payloads[0];
+                piece.latest.accepted_before = flow.accepted;
+                let payload = &piece.payload;
                 (payload.body.clone(), payload.form, payload.samples())
             }
+            Some(StandIn::OtherForm(form, _)) => {
+                // The payload itself keeps what only 2.0 can carry.
+                let mut copy = piece.payload.clone();
+                copy.transform(form, &mut self.compressor);
+                (copy.body, form, copy.series)
+            }
+            Some(StandIn::Canary(at_ms) | StandIn::Try(at_ms)) => {
+                let form = self.negotiation.plain();
+                (self.canary(index, form, at_ms, now), form, 1)
+            }
         };
-        let batch = self.flow.window.get_mut(sequence);
+        let flow = &mut *self.flow;
+        let piece = flow.window.get_mut(index);
         let id = self.ids.take();
-        self.flow.budget.note_started(batch.kind != Kind::Plain);
+        piece.state = State::InFlight(id);
+        piece.latest.form = form;
+        flow.has_repeated_held = piece.is_held() && piece.is_repeat();
+        let backoff_max_ms = self.endpoint.queue.backoff_max_ms;
+        let pacing = &mut flow.pacing;
+        pacing.note_start(piece.is_repeat(), backoff_max_ms, now.monotonic_ms);
+        if std::mem::take(&mut piece.history.is_searched) {
+            self.searches
+                .spend_request(self.searches_per_s, now.monotonic_ms);
+        }
         self.stats.bytes_sent += body.len() as u64;
-        if batch.attempt > 0 {
+        if piece.is_repeat() {
             self.stats.samples_retried += u64::from(samples);
         }
-        out.requests.push(Request {
+        out.push(Request {
             id,
             body,
             form,
-            attempt: batch.attempt + batch.halvings,
+            attempt: piece.history.attempt + piece.history.halvings,
             samples,
             is_form_known: form == self.negotiation.form() && self.negotiation.is_known(),
         });
-        (batch.state, batch.form) = (State::InFlight(id), form);
-        batch.passed_at = self.flow.trouble.passed_at;
-        // If a question fails, the refusal before it is judged, of which later samples say nothing.
-        if batch.question.is_none() {
-            batch.taken = self.flow.evidence.taken();
-        }
-    }
-
-    /// After a fallback to 1.0, drops the histograms with custom buckets, which it cannot carry.
-    /// Returns whether anything is left of the batch.
-    fn drop_custom_buckets(&mut self, sequence: u64) -> bool {
-        let batch = self.flow.window.get_mut(sequence);
-        let payloads = &mut batch.payloads;
-        while batch.question.is_none()
-            && self.negotiation.form().message == Message::V1
-            && let Some(payload) = payloads
-                .front()
-                .filter(|one| one.form.message == Message::V2)
-        {
-            let fit = fit_first_version(&payload.raw());
-            let fits = |index: u32, _: &[u8]| fit.get(index as usize) != Some(&false);
-            let [rest, Some(custom)] = payload.split(&mut self.compressor, fits) else {
-                break;
-            };
-            self.stats
-                .drop_samples(Cause::CustomBuckets, custom.series.into());
-            payloads.pop_front();
-            if let Some(rest) = rest {
-                payloads.push_front(rest);
-                break;
-            }
-        }
-        let is_empty = payloads.is_empty();
-        if is_empty {
-            self.flow.window.finish(sequence);
-        }
-        !is_empty
-    }
-
-    /// Gives the batch's first payload the form and size that hold now. A failure or a reload may
-    /// have changed them since it was encoded.
-    fn fit_payload(&mut self, sequence: u64) {
-        self.limit_guess(sequence);
-        loop {
-            let payloads = &mut self.flow.window.get_mut(sequence).payloads;
-            let payload = &mut payloads[0];
-            if payload.is_plain || payload.form != self.negotiation.form() {
-                payload.transform(self.negotiation.plain(), &mut self.compressor);
-            }
-            let mut fitting = self.flow.size.fitting(payload.series, payload.raw_len);
-            if fitting >= payload.series {
-                return;
-            }
-            // Points whose series are far apart can make a batch of a whole record. Its rest must
-            // not be compressed again for each request.
-            if payload.otlp.is_some() {
-                fitting *= (payload.series / fitting).div_ceil(2);
-            }
-            let parts = payload.split(&mut self.compressor, |index, _| index < fitting);
-            payloads.pop_front();
-            self.put_parts(sequence, parts);
-        }
-    }
-
-    fn is_too_old(&self, sequence: u64, now: Now) -> bool {
-        self.timestamp_ms_min(now)
-            .is_some_and(|min| self.flow.window.get(sequence).timestamp_ms_newest < min)
     }
 
     /// The timestamp below which samples are too old to be sent.
@@ -447,17 +280,17 @@ impl Sender {
     }
 
     fn send_metadata(&mut self, metadata: &mut Metadata, now: Now, out: &mut Outbox<'_>) {
-        let (requests, message) = (
-            &mut self.flow.metadata_requests,
-            self.negotiation.form().message,
-        );
-        requests.prepare(metadata, message, now.monotonic_ms);
+        let flow = &mut *self.flow;
+        let now_ms = now.monotonic_ms;
+        let requests = &mut flow.metadata_requests;
+        requests.prepare(metadata, self.negotiation.form().message, now_ms);
         if !out.is_full()
+            && flow.pacing.allows(false, now_ms)
+            && !flow.pacing.is_slow(now_ms)
             && let Some((id, body)) = requests.start(|| self.ids.take())
         {
-            out.free -= 1;
             self.stats.bytes_sent += body.len() as u64;
-            out.requests.push(Request {
+            out.push(Request {
                 id,
                 body,
                 form: Form::v1(Compression::Snappy),

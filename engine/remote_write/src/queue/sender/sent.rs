@@ -1,6 +1,8 @@
 //! Tracks how far a queue has sent its log, and what an earlier process may have sent.
 
+use super::piece::Piece;
 use crate::queue::batch::RecordSlice;
+use crate::queue::retry::{SendResult, is_about_age, is_out_of_order};
 use ringscrape_wal::scrape::Position;
 
 /// The saved cursor may be a second old, or ten after a power cut, so more may have been sent than
@@ -38,18 +40,20 @@ impl Sent {
         self.highest = self.highest.max(end);
     }
 
-    /// Notes that failed requests, of which nothing is kept, had records before `end`.
-    pub(super) fn doubt_until(&mut self, end: Position) {
-        self.resend_end = self.resend_end.max(end);
-    }
-
-    /// Whether an earlier process or a deferred batch may have sent this record.
-    pub(super) fn may_be_resent(&self, slice: &RecordSlice) -> bool {
-        slice.position < self.resend_end || slice.may_repeat
-    }
-
-    /// Whether the saved cursor says that an earlier process has sent the record at `position`.
-    pub(super) fn was_sent(&self, position: Position) -> bool {
-        position < self.highest_at_start
+    /// How many samples of a piece may have been refused only because they have come twice. If the
+    /// receiver complains of age, they must be known to have been sent: a backlog that waited
+    /// through a restart is too old without ever having arrived.
+    pub(super) fn doubtful(&self, piece: &Piece, result: &SendResult) -> u32 {
+        if !is_out_of_order(result.text()) {
+            return 0;
+        }
+        let is_too_old = is_about_age(result.text());
+        let is_doubtful = |slice: &&RecordSlice| match is_too_old {
+            _ if piece.history.may_have_arrived => true,
+            true => slice.position < self.highest_at_start,
+            false => slice.position < self.resend_end || slice.may_repeat,
+        };
+        let doubtful = piece.payload.slices.iter().filter(is_doubtful);
+        doubtful.map(|slice| slice.samples).sum()
     }
 }

@@ -70,8 +70,6 @@ pub(crate) struct SizeLimit {
     configured_bytes: Option<usize>,
     timeout_ms: u64,
     samples: u32,
-    /// Whether batches may wait behind a search, at whose end the full size may be back.
-    pub(super) is_read_early: bool,
     /// One up to the plain size and one above, so that an outage does not erase a receiver's limit.
     ceilings: [Option<Ceiling>; 2],
     /// The size whose failure was last taken for chance, although only a smaller one has passed.
@@ -86,7 +84,6 @@ impl SizeLimit {
             configured_bytes: endpoint.otlp().map(|otlp| otlp.bytes_per_send_max),
             timeout_ms: endpoint.remote_timeout_ms,
             samples: configured,
-            is_read_early: false,
             ceilings: [None; 2],
             doubted: None,
         }
@@ -106,10 +103,6 @@ impl SizeLimit {
     /// The samples at which a batch is full. A limit below the plain size seldom lasts, and
     /// batches can be cut but not joined.
     pub(crate) fn batch_samples(&self) -> u32 {
-        if self.is_read_early && self.ceilings[1].is_none_or(|one| one.avoided_ms <= AVOIDED_MS_MIN)
-        {
-            return self.configured;
-        }
         self.samples.max(self.plain())
     }
 
@@ -131,11 +124,6 @@ impl SizeLimit {
             false => samples,
         };
         by_bytes.clamp(1, self.samples)
-    }
-
-    /// Whether a request as large as this has been accepted since a larger one failed.
-    pub(super) fn has_passed(&self, samples: u32) -> bool {
-        self.ceilings[1].is_some_and(|ceiling| ceiling.accepted >= Some(samples))
     }
 
     /// Whether only smaller requests have been accepted since a large one failed.
@@ -205,7 +193,7 @@ impl SizeLimit {
     }
 
     /// Notes a 413 to a request of so many `samples`, which is to be cut into so many `parts`.
-    pub(super) fn too_large(&mut self, (samples, parts): (u32, u32), lost_ms: u64, now_ms: u64) {
+    pub(super) fn too_large(&mut self, samples: u32, parts: u32, lost_ms: u64, now_ms: u64) {
         let least = Some(self.plain()).filter(|plain| *plain < samples);
         if !self.failed_again(samples, lost_ms, now_ms)
             && let Some(ceiling) =
@@ -282,7 +270,7 @@ mod tests {
     fn a_limit_of_a_second_is_soon_forgotten() {
         let mut limit = SizeLimit::new(&endpoint());
         for _ in 0..40 {
-            limit.too_large((limit.samples(), 2), 0, 0);
+            limit.too_large(limit.samples(), 2, 0, 0);
         }
         limit.accepted(1, 1, AVOIDED_MS_MIN - 1);
         assert_eq!(limit.samples(), 1);
@@ -300,7 +288,7 @@ mod tests {
             sent += u64::from(limit.samples());
             if limit.samples() > 2_500 {
                 refused += 1;
-                limit.too_large((limit.samples(), 2), 0, second * 1_000);
+                limit.too_large(limit.samples(), 2, 0, second * 1_000);
             } else {
                 limit.accepted(limit.samples(), 1, second * 1_000);
             }

@@ -46,7 +46,7 @@ fn a_partial_success_is_counted_and_shown_and_not_repeated() {
 }
 
 #[test]
-fn a_refused_point_is_found_and_left_out_until_it_is_taken() {
+fn a_refused_point_is_found_and_sent_apart_until_it_is_taken() {
     for code in [400, 422] {
         let (mut bench, mut refusals) = (Bench::new(endpoint()), Vec::new());
         for round in 1..=6 {
@@ -61,7 +61,7 @@ fn a_refused_point_is_found_and_left_out_until_it_is_taken() {
             assert_eq!(received, ["a 1", "b 1", "up 1"], "{code}");
             assert_eq!(bench.sent_and_failed(), (3 * round, 3 * round));
         }
-        assert!(!refusals.contains(&6), "{code}: {refusals:?}");
+        assert!(refusals.ends_with(&[2, 3, 4, 5, 6]), "{code}: {refusals:?}");
         bench.now_ms += 3_600_000;
         for _ in 0..2 {
             scrape(&mut bench);
@@ -118,10 +118,10 @@ fn errors_have_their_statuses_and_texts() {
 
 #[test]
 fn a_partial_success_that_names_a_known_refusal_counts_as_one() {
-    for (rejected, message, sent, refused) in [
-        (0, "bad; very (err-mimir-label-invalid)", 0, 1),
-        (0, "sample missing metric name", 0, 1),
-        (1, "sample missing metric name", 3, 1),
+    for (rejected, message, sent, unknown) in [
+        (0, "bad; very (err-mimir-label-invalid)", 0, 6),
+        (0, "sample missing metric name", 0, 6),
+        (1, "sample missing metric name", 3, 3),
         (0, "bad (err-mimir-exemplar-labels-missing)", 6, 0),
     ] {
         let partial_success = Some(ExportMetricsPartialSuccess {
@@ -134,7 +134,7 @@ fn a_partial_success_that_names_a_known_refusal_counts_as_one() {
         scrape(&mut bench);
         assert!(drain(&mut bench, |_| answer.take()).is_empty());
         assert_eq!(bench.sent_and_failed(), (sent, 6 - sent), "{message}");
-        assert_eq!(bench.dropped(DropCause::Refused), refused, "{message}");
+        assert_eq!(bench.dropped(DropCause::BudgetSpent), unknown, "{message}");
     }
 }
 

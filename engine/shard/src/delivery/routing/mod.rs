@@ -165,12 +165,13 @@ pub(crate) fn report(settings: &Endpoint, shard: usize, event: &Event) {
                 cause.advice()
             );
         }
-        Event::Deferred(series) => warn!(
+        Event::Held(series) => warn!(
             endpoint,
             series = &*series.labels,
             answer = &*series.answer,
-            "requests with this series keep failing, so the rest is sent without it; the WAL grows \
-             until the receiver takes it, or you drop it in write_relabel_configs"
+            "requests with this series keep failing, so its target waits while the others are \
+             sent; the WAL grows until the receiver takes it, or you drop it in \
+             write_relabel_configs"
         ),
         Event::FreshFirst { lag_ms } => info!(
             endpoint,

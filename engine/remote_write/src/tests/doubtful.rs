@@ -98,10 +98,8 @@ fn what_had_arrived_counts_as_resent_after_few_requests() {
         assert_eq!(stored, 4 * records);
         assert_eq!(stats.samples_sent + stats.samples_resent, stored as u64);
         assert_eq!(stats.samples_failed(), 0, "{case:?}");
-        let requests_max = match doubt {
-            Doubt::LostResponse => 4,
-            Doubt::Restart => records * if has_up { 3 } else { 4 },
-        };
+        // Two for each scrape, and two for each credit that a search by series may take.
+        let requests_max = 2 * records + 2 * (64 + stats.requests[2] as usize);
         assert!(requests <= requests_max, "{case:?}: {requests}");
     }
 }

@@ -7,8 +7,9 @@ use std::ops::Range;
 const STATUSES: [u16; 13] = [
     400, 400, 400, 401, 403, 404, 405, 409, 422, 429, 500, 502, 503,
 ];
-const TEXTS: [&str; 4] = [
+const TEXTS: [&str; 5] = [
     "",
+    "Permanent error: no",
     "Forbidden",
     "not for this tenant",
     "cannot store 3 of them",
@@ -95,6 +96,7 @@ impl Refusal {
     /// Whether its status lets the samples be dropped.
     pub(super) fn is_final(&self) -> bool {
         matches!(self.status, 400 | 409 | 422)
+            || (self.status == 500 && self.text.starts_with("Permanent error"))
     }
 
     /// Whether the receiver refuses any sample of this one's series for its content.

@@ -55,6 +55,13 @@ impl Behaviour {
         (self.link, self.samples_max, self.bytes_max, self.rate) = (None, None, None, None);
     }
 
+    /// Whether no limit is answered as if the samples were at fault.
+    pub(super) fn asks_for_repeats(&self) -> bool {
+        let limits = [self.samples_max, self.bytes_max].into_iter().flatten();
+        let mut errors = limits.map(|it| it.1).chain(self.rate.map(|it| it.2));
+        errors.all(|Error(code, _)| !matches!(code, 400 | 403 | 409 | 413 | 422))
+    }
+
     /// `load` is the number of samples that are scraped in a second.
     pub(super) fn new(rng: &mut Rng, plain: u32, load: f64, sample_bytes: f64) -> Self {
         let size = |rng: &mut Rng| plain * (30 + rng.below(470) as u32) / 100;
@@ -115,7 +122,7 @@ pub(super) struct Outage {
 impl Outage {
     pub(super) fn new(rng: &mut Rng) -> Self {
         let (start_ms, error) = (rng.below(60_000), Error::new(rng, 503));
-        let len_ms_max = pick(rng, &[1, 10_000, 60_000, 180_000]);
+        let len_ms_max = pick(rng, &[1, 10_000, 60_000, 180_000, 180_000, 2_400_000]);
         let faults = [
             Fault::Unreached,
             Fault::Silent,
@@ -154,10 +161,7 @@ pub(super) struct Network<'a> {
     bucket: (f64, u64),
     latest: Vec<Option<Sample>>,
     missing: u32,
-    /// When each sample was stored, and the latest of them.
-    pub(super) arrivals_ms: Vec<Option<u64>>,
-    pub(super) latest_ms: u64,
-    pub(super) requests_ms: Vec<u64>,
+    stored: Vec<bool>,
 }
 
 impl<'a> Network<'a> {
@@ -169,10 +173,8 @@ impl<'a> Network<'a> {
             answers: Vec::new(),
             bucket: (f64::MAX, 0),
             latest: vec![None; world.series as usize],
-            arrivals_ms: vec![None; (world.rounds() * world.series) as usize],
-            latest_ms: 0,
-            requests_ms: Vec::new(),
-            missing: world.rounds() * (world.series - u32::from(world.invalid.is_some())),
+            stored: vec![false; (world.rounds() * world.series) as usize],
+            missing: world.rounds() * world.series,
         }
     }
 
@@ -182,8 +184,17 @@ impl<'a> Network<'a> {
 
     pub(super) fn post(&mut self, post: Post, now_ms: u64) {
         let bytes = post.bytes;
-        self.requests_ms.push(now_ms);
         self.posts.push((post, bytes, now_ms + TIMEOUT_MS));
+    }
+
+    pub(super) fn has(&self, sample: Sample) -> bool {
+        self.stored[sample as usize]
+    }
+
+    /// Ends a request whose process has been killed. It has arrived, or never will.
+    pub(super) fn abandon(&mut self, id: u64) {
+        self.posts.retain(|(post, ..)| post.id != id);
+        self.answers.retain(|(_, own, _)| *own != id);
     }
 
     /// Returns the requests that have ended.
@@ -201,6 +212,14 @@ impl<'a> Network<'a> {
     fn transfer(&mut self, now_ms: u64) {
         let outage = &self.world.outage;
         let now = &self.world.behaviours[usize::from(now_ms >= outage.time_ms.end)];
+        let mut healed = now.clone();
+        healed.remove_limits();
+        healed.errors_percent = 0;
+        let now = if now_ms < self.world.scraping_ms {
+            now
+        } else {
+            &healed
+        };
         let link = match Some(outage.fault).filter(|_| outage.time_ms.contains(&now_ms)) {
             Some(Fault::Silent) => 0.0,
             Some(Fault::Unreached) => f64::INFINITY,
@@ -266,10 +285,10 @@ impl<'a> Network<'a> {
             let is_apart = |one: &Sample| *one != CANARY && refusal.hits_series(self.world, *one);
             let (apart, rest): (Vec<_>, Vec<_>) = post.samples.iter().copied().partition(is_apart);
             if rest.iter().any(|one| self.is_late(*one)) {
-                self.store(&apart, now_ms).ok();
+                self.store(&apart).ok();
             }
         }
-        let (code, text, count) = match self.store(&post.samples, now_ms) {
+        let (code, text, count) = match self.store(&post.samples) {
             Ok(()) => (204, "", count),
             Err(text) => (400, text, 0),
         };
@@ -287,7 +306,7 @@ impl<'a> Network<'a> {
             (Some(_), _) => false,
             (None, _) => refusal.hits(world, *sample, now_ms),
         };
-        post.samples.iter().any(is_hit).then_some(())?;
+        (now_ms < world.scraping_ms && post.samples.iter().any(is_hit)).then_some(())?;
         // No sender could repeat a sample that the receiver itself has let a later one overtake.
         let mut retried = HashSet::new();
         let rest = post.samples.iter().filter(|one| {
@@ -295,9 +314,7 @@ impl<'a> Network<'a> {
             retried.extend((is_hit(one) && !refusal.is_final()).then_some(series));
             refusal.stores_the_rest && !is_hit(one) && !retried.contains(&series)
         });
-        let count = rest
-            .filter(|one| self.store(&[**one], now_ms).is_ok())
-            .count();
+        let count = rest.filter(|one| self.store(&[**one]).is_ok()).count();
         Some(match (post.form.message, refusal.status) {
             (Message::V2, 400) => written(400, refusal.text, count as u64),
             _ => retry_after(refusal.status, refusal.text, refusal.retry_after_ms),
@@ -308,17 +325,12 @@ impl<'a> Network<'a> {
         self.latest[(sample % self.world.series) as usize] > Some(sample)
     }
 
-    fn store(&mut self, samples: &[Sample], now_ms: u64) -> Result<(), &'static str> {
+    fn store(&mut self, samples: &[Sample]) -> Result<(), &'static str> {
         if samples == [CANARY] {
             return Ok(());
         }
-        for sample in samples {
-            let series = sample % self.world.series;
-            if self.world.invalid == Some(series) {
-                return Err("invalid label");
-            } else if self.is_late(*sample) {
-                return Err("out of order sample");
-            }
+        if samples.iter().any(|sample| self.is_late(*sample)) {
+            return Err("out of order sample");
         }
         for sample in samples {
             let before = self.latest[(sample % self.world.series) as usize].replace(*sample);
@@ -328,7 +340,7 @@ impl<'a> Network<'a> {
             );
             if before != Some(*sample) {
                 self.missing -= 1;
-                (self.arrivals_ms[*sample as usize], self.latest_ms) = (Some(now_ms), now_ms);
+                self.stored[*sample as usize] = true;
             }
         }
         Ok(())
