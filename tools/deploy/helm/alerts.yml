@@ -43,6 +43,8 @@ groups:
       description: "Its inputs wait on disk. Check the CPU, the disk, and scrapes with long timeouts."
       runbook_url: http://127.0.0.1:9095/runbooks#aggregation-is-late
   - alert: RingscrapeSamplesLost
+    # A request that the receiver has kept in part is only a warning, unless it was too old or out
+    # of order.
     expr: |
       group by (job, namespace, cluster, cause) (
         increase(ringscrape_wal_lost_samples_total[10m]) > 0
@@ -56,8 +58,9 @@ groups:
         or (max_over_time(prometheus_remote_storage_samples_dropped_total{cause=~"too_old|max_disk_usage|malformed|not_in_otlp|.*tenants?"}[10m]) > 0
           and on (job, instance) time() - process_start_time_seconds < 600)
         or label_replace(
-          sum by (job, namespace, cluster, remote_name) (rate(ringscrape_remote_storage_samples_refused_total[10m]))
-          > 0.01 * sum by (job, namespace, cluster, remote_name) (rate(prometheus_remote_storage_samples_total[10m])),
+          sum by (job, namespace, cluster, remote_name) (rate(ringscrape_remote_storage_samples_refused_total{cause!~"refused_undivided|series_limit"}[10m]))
+          > 0.01 * sum by (job, namespace, cluster, remote_name) (rate(prometheus_remote_storage_samples_total[10m])
+            or rate(ringscrape_remote_storage_samples_refused_total{cause="refused_undivided"}[10m])),
           "cause", "refused", "", "")
       )
     labels: {severity: critical}

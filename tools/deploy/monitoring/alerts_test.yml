@@ -196,13 +196,18 @@ tests:
     exp_samples:
     - {labels: '{alertname="RingscrapeJobVanished",job="j"}', value: 1}
   - {expr: 'max_over_time(ALERTS{alertstate="firing"}[5m])', eval_time: 190m, exp_samples: []}
-# Refusals are critical from 1 %. A disk that stays full is one alert, also without targets.
+# Refusals are critical from 1 %, but not requests that were kept in part. A disk that stays full is
+# one alert, also without targets.
 - interval: 1m
   input_series:
   - {series: 'ringscrape_remote_storage_samples_refused_total{job="few"}', values: 0+1x20}
   - {series: 'prometheus_remote_storage_samples_total{job="few"}', values: 0+1000x20}
   - {series: 'ringscrape_remote_storage_samples_refused_total{job="many"}', values: 0+50x20}
   - {series: 'prometheus_remote_storage_samples_total{job="many"}', values: 0+1000x20}
+  - {series: 'ringscrape_remote_storage_samples_refused_total{job="partly",cause="refused_undivided"}', values: 0+1000x20}
+  - {series: 'ringscrape_remote_storage_samples_refused_total{job="partly",cause="series_limit"}', values: 0+50x20}
+  - {series: 'ringscrape_remote_storage_samples_refused_total{job="partly",cause="refused"}', values: 0+1x20}
+  - {series: 'prometheus_remote_storage_samples_total{job="partly"}', values: 0x20}
   - {series: 'ringscrape_wal_not_durable_records_total{job="full"}', values: 0 9x20}
   - {series: 'ringscrape_cluster_unfit{job="full",cause="log"}', values: 0 1x20}
   promql_expr_test:
@@ -211,6 +216,7 @@ tests:
     exp_samples:
     - {labels: '{alertname="RingscrapeSamplesRefused",job="few"}', value: 1}
     - {labels: '{alertname="RingscrapeSamplesRefused",job="many"}', value: 1}
+    - {labels: '{alertname="RingscrapeSamplesRefused",job="partly"}', value: 3}
     - {labels: '{alertname="RingscrapeSamplesLost",job="many"}', value: 1}
     - {labels: '{alertname="RingscrapeLogNotWritten",job="full"}', value: 1}
 # Harmless: a rollout, scale-ins, a receiver's restart, and another pod at an agent's old address.
