@@ -1,15 +1,16 @@
 //! Sends to receivers that reject some series, or reject everything for a while, and checks which
 //! samples still arrive.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeSet, HashMap};
 use std::process::Command;
-use std::sync::Mutex;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
 use ringscrape_tests::engine::{self, Running};
 use ringscrape_tests::exporter::{Exporter, Page};
 use ringscrape_tests::recorder::{Answer, Recorder, Sample, decode};
-use ringscrape_tests::wait;
+use ringscrape_tests::{debian, wait};
 
 use crate::{LIMIT, one_job, ringscrape, start_between};
 
@@ -159,4 +160,73 @@ fn a_log_that_cannot_be_written_ends_nothing() {
     let mut running = Running::start_command(engine, command, &config);
     recorder.wait_for("w", 4, |sample| sample.name() == "x");
     assert!(running.process.terminate(LIMIT).success());
+}
+
+/// Answers 500 to one series of target 1 until it `is_repaired`. Like Prometheus, it refuses a whole
+/// request for one sample that is out of order.
+fn failing_for_one_series(is_repaired: Arc<AtomicBool>) -> Recorder {
+    let newest = Mutex::new(HashMap::new());
+    Recorder::judging(move |request| {
+        let all = decode(request).expect("a request can be read");
+        let bad = [("i", "1"), ("n", "3")].map(|(name, value)| (name.into(), value.into()));
+        let mut labels = all.iter().map(|one| &one.labels);
+        if !is_repaired.load(Ordering::SeqCst)
+            && labels.any(|own| bad.iter().all(|label| own.contains(label)))
+        {
+            return Answer::status(500);
+        }
+        let mut newest = newest.lock().unwrap();
+        let mut after = newest.clone();
+        for one in &all {
+            for (_, at_ms) in &one.samples {
+                if after.insert(one.labels.clone(), *at_ms) > Some(*at_ms) {
+                    return Answer::status(400).with_body("out of order sample");
+                }
+            }
+        }
+        *newest = after;
+        Answer::status(204)
+    })
+}
+
+#[test]
+#[ignore = "needs a build of that release"]
+fn the_series_that_5105ec7c_has_deferred_arrive_whole() {
+    let (Some(engine), Some(released)) = (ringscrape(), debian::released("5105ec7c")) else {
+        return;
+    };
+    let (exporter, is_repaired) = (exporter_of(8), Arc::new(AtomicBool::new(false)));
+    let recorder = failing_for_one_series(is_repaired.clone());
+    let config = format!(
+        "global: {{scrape_interval: 1s}}\n\
+         scrape_configs: [{{job_name: j, static_configs: {}}}]\n\
+         remote_write: [{{url: '{}', queue_config: {{batch_send_deadline: 100ms}}}}]\n",
+        exporter.static_configs(3, "i"),
+        recorder.url("w"),
+    );
+    let values = |target: &str, series: &str| {
+        let all = recorder.samples("w").into_iter();
+        let own = all.filter(|one| is_of(one, target, series) && !one.is_stale());
+        BTreeSet::from_iter(own.map(|one| one.value() as u64))
+    };
+    let wait_for = |target, count| {
+        let has_them = || values(target, "2").len() >= count;
+        wait::until_true("the other series go on", 2 * LIMIT, has_them);
+    };
+    let mut command = Command::new(released);
+    command.args(["run", "--shards=1"]);
+    let mut old = Running::start_command(engine, command, &config).ready();
+    wait_for("1", 30);
+    old.process.terminate(LIMIT);
+    assert!(values("1", "3").is_empty());
+    let _new = Running::start(engine, old.dir(), &config, &["--shards=1"]).ready();
+    let count = values("0", "2").len() + 5;
+    wait_for("0", count);
+    is_repaired.store(true, Ordering::SeqCst);
+    wait_for("1", count);
+    let wanted = values("1", "2");
+    let is_whole = || (0..8).all(|series| values("1", &series.to_string()).is_superset(&wanted));
+    wait::until_true("every scrape has arrived whole", LIMIT, is_whole);
+    // The stop may have cancelled one scrape.
+    assert!(wanted.len() as u64 + 1 >= *wanted.last().unwrap());
 }
