@@ -162,8 +162,8 @@ fn a_log_that_cannot_be_written_ends_nothing() {
     assert!(running.process.terminate(LIMIT).success());
 }
 
-/// Answers 500 to one series of target 1 until it `is_repaired`. Like Prometheus, it refuses a whole
-/// request for one sample that is out of order.
+/// Answers 500 to one series of target 1 until it `is_repaired`. Like Prometheus, it refuses a
+/// whole request for one sample that is out of order.
 fn failing_for_one_series(is_repaired: Arc<AtomicBool>) -> Recorder {
     let newest = Mutex::new(HashMap::new());
     Recorder::judging(move |request| {

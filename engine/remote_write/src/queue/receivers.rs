@@ -1,7 +1,7 @@
 //! The table of what is known about the error responses of particular receivers.
 //!
-//! Remote write 1.0 does not say whether a refused request was stored in part. The table saves requests
-//! and names causes. It also has the few 500s that no repeat can mend.
+//! Remote write 1.0 does not say whether a refused request was stored in part. The table saves
+//! requests and names causes. It also has the few 500s that no repeat can mend.
 
 use crate::queue::causes::Cause;
 

@@ -1,8 +1,8 @@
 //! Retry policy for remote write: maps each response to an action, such as retrying or splitting.
 //!
 //! Status codes follow the Prometheus remote write specifications, with two differences: data that
-//! the receiver may accept later is not dropped, and a rejected request is divided to save its valid
-//! samples.
+//! the receiver may accept later is not dropped, and a rejected request is divided to save its
+//! valid samples.
 
 use crate::compress::request::{Form, Message};
 use crate::queue::receivers::{Stored, is_deduplicated, known_error};

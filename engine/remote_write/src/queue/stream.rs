@@ -181,7 +181,7 @@ impl Stream {
         all.into_iter().flatten().min()
     }
 
-    /// The position of the oldest unacknowledged record before the head, apart from those at fences.
+    /// The position of the oldest unacknowledged record before the head that waits at no fence.
     pub(super) fn oldest_unfenced(&self) -> Option<Position> {
         let all = [
             self.oldest_taken(),

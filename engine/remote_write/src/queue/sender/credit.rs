@@ -1,4 +1,4 @@
-//! Limits the divisions of refused pieces: each costs a credit, and each accepted request earns one.
+//! Limits divisions of refused pieces: each costs a credit, and each accepted request earns one.
 //!
 //! Finding one bad series earns about what it costs, because half of the parts are accepted. A
 //! search among many bad series runs out of credit, and their pieces are dropped as in Prometheus.
