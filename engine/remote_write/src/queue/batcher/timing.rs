@@ -70,8 +70,12 @@ impl Timing {
 
     /// Whether a few samples wait for the next multiple of the deadline, as in all other shards.
     /// After a restart, Thanos takes nothing older than the newest sample that any shard has sent.
+    /// A log that has ended does not wait, because the next one waits for it.
     fn has_common_tick(&self, configured_ms: u64) -> bool {
-        self.has_other_shards && configured_ms > 0 && self.wait_ms(configured_ms) == configured_ms
+        self.has_other_shards
+            && self.next_record_ms < u64::MAX
+            && configured_ms > 0
+            && self.wait_ms(configured_ms) == configured_ms
     }
 
     /// When a few samples are due that have come at `since_ms` and may wait for `wait_ms`.
