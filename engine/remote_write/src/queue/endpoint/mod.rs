@@ -182,7 +182,7 @@ impl EndpointQueue {
                 .write_relabel_configs
                 .configs()
                 .ne(to.write_relabel_configs.configs()))
-            && (self.has_late() || self.streams().any(|one| one.sending().is_stalled()))
+            && (self.has_late() || self.streams().any(|one| one.sending().is_retrying()))
     }
 
     /// Applies new settings, to which the queue `can_change`.
