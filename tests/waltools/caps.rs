@@ -127,13 +127,13 @@ fn the_books_balance_with_rules_an_outage_and_a_cap_and_the_check_tells_of_the_l
 }
 
 #[test]
-fn retention_counts_only_the_samples_of_the_series_that_kept_the_segment() {
+fn retention_counts_only_the_samples_of_the_target_that_kept_the_segment() {
     let exporter = crate::noisy_exporter(SERIES);
     let recorder = Recorder::judging(|request| {
         let series = recorder::decode(request).unwrap();
         let mut labels = series.iter().flat_map(|one| one.labels.iter());
         let is_bad = labels.any(|(_, value)| value == "bad");
-        Answer::status(if is_bad { 500 } else { 204 })
+        Answer::status(if is_bad { 401 } else { 204 })
     });
     let small = crate::noisy_exporter(1);
     let config = format!(
@@ -151,7 +151,7 @@ fn retention_counts_only_the_samples_of_the_series_that_kept_the_segment() {
     let lost = || running.metric("ringscrape_wal_lost_samples_total", &[]);
     let booked = || running.metric("ringscrape_remote_storage_books", &["lost"]);
     let state = || format!("{} lost, {} booked", lost(), booked());
-    // Until the bad series are found, the good ones wait with them.
+    // Until the bad target is held, the good one waits with it.
     for count in [&lost as &dyn Fn() -> f64, &booked] {
         let mut before = count();
         wait::until("less than a scrape is lost", LIMIT, state, || {

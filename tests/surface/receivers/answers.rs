@@ -175,7 +175,7 @@ fn failing_for_one_series(is_repaired: Arc<AtomicBool>) -> Recorder {
         {
             return Answer::status(500);
         }
-        let mut newest = newest.lock().unwrap();
+        let mut newest = newest.lock().expect("no request has panicked");
         let mut after = newest.clone();
         for one in &all {
             for (_, at_ms) in &one.samples {

@@ -242,11 +242,8 @@ impl World {
             for there in flight.series.iter().filter(has_target) {
                 for here in series.iter().filter(has_target) {
                     let (a, b) = (identity(there), identity(here));
-                    // Refused series are retried in separate requests, so this check does not apply
-                    // to them.
-                    let is_apart = [here, there]
-                        .iter()
-                        .any(|series| self.receiver.poisoned.contains(&series.labels));
+                    // Suspects have requests of their own, which need not begin at the same scrape.
+                    let is_apart = !self.receiver.poisoned.is_empty();
                     let is_in_order = a.0 != b.0 || a.1 == b.1 || is_apart || self.log.is_pushed;
                     assert!(is_in_order, "{a:?} and {b:?} in flight");
                     assert!(there.labels != here.labels, "{:?}", here.labels);

@@ -12,7 +12,7 @@ use super::suspects::{SEARCH_MS, Suspicion};
 use crate::queue::Now;
 use crate::queue::batch::Series;
 use crate::queue::causes::Cause;
-use crate::queue::retry::{SendResult, is_about_order, is_out_of_order};
+use crate::queue::retry::{SendResult, is_about_age, is_about_order, is_out_of_order};
 use crate::queue::verdict::is_judgement;
 
 /// With this many pieces, no scrape is divided by series.
@@ -86,8 +86,8 @@ impl Sender {
         }
         flow.credit.spend([
             is_by_series,
-            // A scrape is usually out of order as a whole.
-            is_suspected || is_about_order(result.text()),
+            // A scrape is usually out of order or too old as a whole.
+            is_suspected || is_out_of_order(result.text()),
             suspicion == Suspicion::RefusedAlone,
         ])
     }
@@ -157,8 +157,8 @@ impl Sender {
             self.note_passed(index, now);
         }
         let flow = &mut *self.flow;
-        let is_alone = flow.window.has_accepted_part(index)
-            && all.iter().all(|series| series.hash == all[0].hash);
+        let has_accepted_part = flow.window.has_accepted_part(index);
+        let is_alone = has_accepted_part && all.iter().all(|series| series.hash == all[0].hash);
         let piece = flow.window.end(index);
         let payload = &piece.payload;
         assert!(
@@ -167,8 +167,9 @@ impl Sender {
         );
         flow.pacing.speed_up(now.monotonic_ms);
         let doubtful = flow.sent.doubtful(&piece, result);
-        // The refusal of samples that have come twice says little about their series.
-        if is_alone || doubtful == 0 {
+        // That samples have come twice, or whole scrapes too late, says little about their series.
+        let is_backlog = is_about_age(result.text()) && !has_accepted_part;
+        if is_alone || (doubtful == 0 && !is_backlog) {
             for series in all {
                 flow.suspects.add(series, now.monotonic_ms);
             }
