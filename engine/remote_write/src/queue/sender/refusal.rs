@@ -85,7 +85,8 @@ impl Sender {
             return false;
         }
         flow.credit.spend([
-            is_by_series,
+            // A backlog is usually too old in all targets.
+            is_by_series || is_about_age(result.text()),
             // A scrape is usually out of order or too old as a whole.
             is_suspected || is_out_of_order(result.text()),
             suspicion == Suspicion::RefusedAlone,
