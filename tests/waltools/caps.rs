@@ -2,6 +2,8 @@
 //! before any loss and that the loss is counted.
 
 use std::process::Command;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use ringscrape_tests::engine::{Engine, Running, ringscrape, sum_of_metric};
@@ -129,10 +131,12 @@ fn the_books_balance_with_rules_an_outage_and_a_cap_and_the_check_tells_of_the_l
 #[test]
 fn retention_counts_only_the_samples_of_the_target_that_kept_the_segment() {
     let exporter = crate::noisy_exporter(SERIES);
-    let recorder = Recorder::judging(|request| {
+    let is_repaired = Arc::new(AtomicBool::new(false));
+    let takes_all = is_repaired.clone();
+    let recorder = Recorder::judging(move |request| {
         let series = recorder::decode(request).unwrap();
         let mut labels = series.iter().flat_map(|one| one.labels.iter());
-        let is_bad = labels.any(|(_, value)| value == "bad");
+        let is_bad = labels.any(|(_, value)| value == "bad") && !takes_all.load(Ordering::SeqCst);
         Answer::status(if is_bad { 401 } else { 204 })
     });
     let small = crate::noisy_exporter(1);
@@ -152,14 +156,17 @@ fn retention_counts_only_the_samples_of_the_target_that_kept_the_segment() {
     let booked = || running.metric("ringscrape_remote_storage_books", &["lost"]);
     let state = || format!("{} lost, {} booked", lost(), booked());
     // Until the bad target is held, the good one waits with it.
-    for count in [&lost as &dyn Fn() -> f64, &booked] {
-        let mut before = count();
-        wait::until("less than a scrape is lost", LIMIT, state, || {
-            let now = count();
-            let step = now - std::mem::replace(&mut before, now);
-            (1.0..SERIES as f64).contains(&step).then_some(())
-        });
-    }
+    let mut before = lost();
+    wait::until("less than a scrape is lost", LIMIT, state, || {
+        let now = lost();
+        let step = now - std::mem::replace(&mut before, now);
+        (1.0..SERIES as f64).contains(&step).then_some(())
+    });
+    // The books are exact once the queue has read the whole log.
+    is_repaired.store(true, Ordering::SeqCst);
+    wait::until("the loss is booked", LIMIT, state, || {
+        (booked() > 0.0 && (lost() - booked()).abs() < SERIES as f64).then_some(())
+    });
     let unaccounted = running.metric("ringscrape_remote_storage_unaccounted_samples", &[]);
     assert_eq!(unaccounted, 0.0);
 }
