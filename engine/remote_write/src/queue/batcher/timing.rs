@@ -70,12 +70,11 @@ impl Timing {
 
     /// Whether a few samples wait for the next multiple of the deadline, as in all other shards.
     /// After a restart, Thanos takes nothing older than the newest sample that any shard has sent.
-    /// A log that has ended does not wait, because the next one waits for it.
+    /// A log that has ended does not wait, because the next one waits for it. Nor does a node of a
+    /// cluster, because its peers have other clocks.
     fn has_common_tick(&self, configured_ms: u64) -> bool {
-        self.has_other_shards
-            && self.next_record_ms < u64::MAX
-            && configured_ms > 0
-            && self.wait_ms(configured_ms) == configured_ms
+        let is_live = self.next_record_ms < u64::MAX;
+        self.has_other_shards && is_live && !self.is_clustered && configured_ms > 0
     }
 
     /// When a few samples are due that have come at `since_ms` and may wait for `wait_ms`.
