@@ -21,11 +21,12 @@ impl Sender {
     pub(super) fn repeat(&mut self, index: usize, result: &SendResult, now: Now) {
         let pause_ms = self.pause(index, result, now.monotonic_ms);
         let piece = self.flow.window.get_mut(index);
-        piece.history.is_plain |= !self.negotiation.is_known();
+        let is_apart = piece.is_held() || piece.fails_alone();
+        piece.history.is_plain |= is_apart || !self.negotiation.is_known();
         if piece.standing == Standing::LeftBehind {
             return;
         }
-        if !piece.is_held() && !piece.fails_alone() {
+        if !is_apart {
             self.shrink(index, result, pause_ms, now.monotonic_ms);
         }
         if decide(result, true) == Action::ConfigFault {
