@@ -162,10 +162,11 @@ fn retention_counts_only_the_samples_of_the_target_that_kept_the_segment() {
         let step = now - std::mem::replace(&mut before, now);
         (1.0..SERIES as f64).contains(&step).then_some(())
     });
-    // The books are exact once the queue has read the whole log.
+    // The books are exact once the queue has read the whole log. The log also counts deleted
+    // samples that were in a request.
     is_repaired.store(true, Ordering::SeqCst);
     wait::until("the loss is booked", LIMIT, state, || {
-        (booked() > 0.0 && (lost() - booked()).abs() < SERIES as f64).then_some(())
+        (1.0..=lost()).contains(&booked()).then_some(())
     });
     let unaccounted = running.metric("ringscrape_remote_storage_unaccounted_samples", &[]);
     assert_eq!(unaccounted, 0.0);

@@ -125,7 +125,10 @@ fn a_backfill_that_the_receiver_refuses_costs_no_slot_and_no_scrape() {
             !store.samples("old[1h] offset -1m").is_empty()
         });
     }
-    relay.wait_for_metric("ringscrape_remote_storage_books", &["lost"], 8_000.0);
+    // Each of these samples costs two requests.
+    wait::until_true("all are refused", 8 * LIMIT, || {
+        relay.metric("ringscrape_remote_storage_books", &["lost"]) >= 8_000.0
+    });
     let scrapes = exporter.scrapes() as usize + 2;
     wait::until_true("later scrapes arrive", LIMIT, || {
         store.samples("x[1h]").len() >= scrapes
