@@ -112,6 +112,7 @@ const RARE_SHAPED: &[u64] = &[
     218985918, // Labels change three times in four seconds, while their nodes leave.
     234492728, // Two nodes send the same canary.
     234708552, // A node is killed just after its leave, and its peers get empty disks.
+    265860550, // The first owner after a restart of all ends targets that others have kept.
     7101384,   // Two nodes end a target, one with an outdated handover.
     7300494,   // A dead node's group shows again just before all nodes stop.
     7300676,   // A node crashes alone, and again with all others before it scrapes.
