@@ -181,7 +181,8 @@ impl<'a> Judge<'a> {
 
         let status = result.status().unwrap_or(0);
         let has_stored_the_rest = result.written().is_some_and(|it| it.samples > 0);
-        let has_read = status == 204 && !result.has_ignored(sent.form);
+        // A 204 may have ignored 2.0, after a refusal in 1.0.
+        let has_read = status == 204 && acknowledged == count;
         let is_accepted = (has_read || has_stored_the_rest) && settled == count;
         let refusal = sent.samples.first().and_then(|it| self.refusals.remove(it));
         if is_accepted {
