@@ -63,6 +63,10 @@ impl Fence {
         self.targets.last() == Some(&EVERY_TARGET)
     }
 
+    fn is_closed_for(&self, tenant: &str) -> bool {
+        self.tenants.as_ref().is_none_or(|all| all.contains(tenant))
+    }
+
     fn is_for(&self, target: u64) -> bool {
         self.is_for_every_target() || self.targets.binary_search(&target).is_ok()
     }
@@ -93,7 +97,14 @@ impl Fences {
             lacking.iter().partition(|one| is_tenant(one));
         let own = || self.all.iter().filter(|one| one.id == id);
         let words = entries.iter().flat_map(|entry| entry.split(TARGETS));
-        let keys = BTreeSet::from_iter(words.filter_map(target_in));
+        let mut keys = BTreeSet::from_iter(words.filter_map(target_in));
+        // After a restart or an adoption, the other log names whole tenants again in place of
+        // their late targets. Those targets must go on waiting, although their tenant does not.
+        let is_closed = |id: &&str| own().any(|one| one.entry.is_none() && one.is_closed_for(id));
+        if !lacking.iter().all(is_closed) {
+            let late = own().filter(|one| one.entry.is_some());
+            keys.extend(late.flat_map(|one| &one.targets));
+        }
         let keys = Vec::from_iter(
             keys.into_iter()
                 .filter(|key| own().any(|one| one.is_for(*key))),
@@ -164,7 +175,7 @@ impl Fences {
 impl<'a> Gate<'a> {
     pub(super) fn closed(self) -> impl Iterator<Item = &'a Fence> {
         let fences = self.fences.iter();
-        fences.filter(move |one| (one.tenants.as_ref()).is_none_or(|all| all.contains(self.tenant)))
+        fences.filter(move |one| one.is_closed_for(self.tenant))
     }
 
     /// A fence that holds back the target's record at `position`.
