@@ -13,8 +13,6 @@ use ringscrape_tests::prometheus::Prometheus;
 use ringscrape_tests::recorder::Recorder;
 use ringscrape_tests::{debian, wait};
 
-use crate::CpuLock;
-
 const LIMIT: Duration = Duration::from_secs(60);
 const TARGETS: usize = 16;
 /// A target's two `+Inf` buckets rise by 40 per scrape, and by up to 1,000 when one comes back, as
@@ -112,7 +110,6 @@ fn assert_each_counts_once(prometheus: &Prometheus) {
 #[ignore = "takes two minutes"]
 fn the_increase_of_the_aggregates_is_that_of_the_raw_series() {
     // Nodes that take each other for dead both scrape a target, and count it twice.
-    let _lock = CpuLock::exclusive();
     let flags = ["--shards=2", "--cluster.detection-time=20s"];
     let Some(mut prometheus) = Prometheus::start(&[]) else {
         return;
@@ -190,7 +187,6 @@ fn the_increase_of_the_aggregates_is_that_of_the_raw_series() {
 #[test]
 #[ignore = "takes a minute"]
 fn a_restart_of_all_nodes_changes_no_result() {
-    let _lock = CpuLock::exclusive();
     let flags = ["--shards=2", "--cluster.detection-time=20s"];
     let Some(prometheus) = Prometheus::start(&[]) else {
         return;
@@ -239,7 +235,6 @@ fn targets_move_to_and_from_a_node_of_0b7c0af() {
     let Some(released) = debian::released("0b7c0af") else {
         return;
     };
-    let _lock = CpuLock::shared();
     let (dir, recorder) = (temp_dir(), Recorder::start());
     let exporter = Exporter::start(|scrape| {
         Page::text(format!("took_bucket {}\n", 1_000_000 + scrape.number))

@@ -15,8 +15,6 @@ use ringscrape_wal::recovery::segment_path;
 use ringscrape_wal::scrape::Scrape;
 use ringscrape_wal::storage::{FsStorage, Storage};
 
-use crate::CpuLock;
-
 const LIMIT: Duration = Duration::from_secs(180);
 
 fn config(receiver: &Prometheus, keys: &str) -> String {
@@ -115,7 +113,7 @@ fn stored(receiver: &Prometheus) -> u64 {
 
 /// Lets nodes with these shard counts and hours of backlog find the receiver down, and then up.
 fn catch_up(shapes: &[(usize, i64)], keys: &str) {
-    let (_lock, dir) = (CpuLock::shared(), temp_dir());
+    let dir = temp_dir();
     let Some(mut receiver) = Prometheus::start(&[]) else {
         return;
     };
@@ -162,7 +160,7 @@ fn a_tenants_queues_keep_in_step() {
 
 #[test]
 fn wal_send_keeps_the_shards_in_step() {
-    let (_lock, dir) = (CpuLock::shared(), temp_dir());
+    let dir = temp_dir();
     let Some(receiver) = Prometheus::start(&[]) else {
         return;
     };

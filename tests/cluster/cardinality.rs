@@ -16,8 +16,6 @@ use ringscrape_tests::prometheus::Prometheus;
 use ringscrape_tests::{debian, http, net, wait};
 use serde_json::{Value, json};
 
-use crate::CpuLock;
-
 const LIMIT: Duration = Duration::from_secs(120);
 /// More values than are counted exactly, and more rows than a node sends.
 const USERS: u64 = 5_500;
@@ -130,7 +128,6 @@ fn node_exporter_page() -> Option<Vec<u8>> {
 
 #[test]
 fn counts_equal_those_of_a_prometheus_that_receives_the_samples() {
-    let _lock = CpuLock::shared();
     let Some((real, prometheus)) = node_exporter_page().zip(Prometheus::start(&[])) else {
         return;
     };
@@ -230,7 +227,8 @@ fn a_node_of_0b7c0af_is_named_as_missing() {
     let Some(released) = debian::released("0b7c0af") else {
         return;
     };
-    let (_lock, exporter, dir) = (CpuLock::shared(), Exporter::counting(), temp_dir());
+    let exporter = Exporter::counting();
+    let dir = temp_dir();
     let targets = exporter.static_configs(40, "instance");
     let config = format!("scrape_configs: [{{job_name: j, static_configs: {targets}}}]");
     let mut nodes = node::on_loopback(dir.path(), &["new", "old"], &config, &[]);

@@ -11,14 +11,11 @@ use ringscrape_tests::recorder::Recorder;
 use ringscrape_tests::{node, wait};
 use serde_json::json;
 
-use crate::CpuLock;
-
 const TARGETS: usize = 30;
 const LIMIT: Duration = Duration::from_secs(90);
 
 #[test]
 fn nodes_go_on_with_the_true_time_and_still_hand_targets_over() {
-    let _lock = CpuLock::shared();
     let dir = temp_dir();
     let (exporter, recorder) = (Exporter::counting(), Recorder::start());
     let targets = exporter.static_configs(TARGETS as u64, "number");

@@ -9,7 +9,7 @@ use ringscrape_cluster::{Ring, TargetKey};
 use ringscrape_tests::load::{Fleet, Size};
 use ringscrape_tests::node::{self, Node};
 use ringscrape_tests::place::Place;
-use ringscrape_tests::{demanding, wait};
+use ringscrape_tests::wait;
 use serde_json::Value;
 
 use crate::Testbed;
@@ -65,7 +65,6 @@ fn measured(testbed: &Testbed, nodes: &[Node], rounds: u64) -> BTreeMap<String, 
 
 #[test]
 fn one_giant_among_small_targets_leaves_nodes_level_by_samples() {
-    let _turn = demanding::turn();
     let testbed = Testbed::new(SMALL, &Place::Loopback);
     let dir = testbed.path().join("giant");
     fs::create_dir_all(&dir).expect("cannot make a directory");
@@ -166,7 +165,6 @@ const BUDGET: f64 = 2_400.0;
 
 #[test]
 fn all_nodes_refuse_and_report_the_same_targets_beyond_their_budgets() {
-    let _turn = demanding::turn();
     let testbed = Testbed::new(BUDGETED, &Place::Loopback);
     let flag = format!("--cluster.samples-per-second-max={BUDGET}");
     let mut nodes = testbed.nodes(&["a", "b"], &[&flag]);

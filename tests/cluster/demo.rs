@@ -8,7 +8,6 @@ use ringscrape_tests::process::Process;
 
 #[test]
 fn the_example_of_three_nodes_verifies_itself() {
-    let _lock = crate::CpuLock::shared();
     let mut command = Command::new(ringscrape());
     command.args(["demo", "--nodes=3", "--targets=60", "--series=10"]);
     command.args(["--scrape-interval=2s", "--duration=8s"]);

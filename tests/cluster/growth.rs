@@ -9,8 +9,6 @@ use ringscrape_tests::files::{temp_dir, write_file};
 use ringscrape_tests::recorder::{Recorder, Sample};
 use ringscrape_tests::{node, wait};
 
-use crate::CpuLock;
-
 const LIMIT: Duration = Duration::from_secs(120);
 const TARGETS: usize = 40;
 const INTERVAL_MS: i64 = 5_000;
@@ -22,7 +20,6 @@ struct Bed {
     exporter: Exporter,
     idle: Exporter,
     recorder: Recorder,
-    _lock: CpuLock,
 }
 
 impl Bed {
@@ -33,7 +30,6 @@ impl Bed {
             page.with(Fault::Delay(Duration::from_secs(pod % 2 * 2)))
         });
         let bed = Self {
-            _lock: CpuLock::shared(),
             dir: temp_dir(),
             exporter,
             idle: Exporter::counting(),

@@ -22,76 +22,28 @@ mod sick;
 mod upgrade;
 
 use std::path::Path;
-use std::sync::{PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard, TryLockError};
 use std::time::Duration;
 
 use ringscrape_tests::files::temp_dir;
 use ringscrape_tests::load::{Fleet, Sink, Size};
 use ringscrape_tests::node::{self, Node};
 use ringscrape_tests::place::Place;
-use ringscrape_tests::wait;
 use serde_json::Value;
-
-/// A lock on the machine's CPUs. Most tests mainly wait, and take it shared. A test that needs all
-/// cores takes it exclusively.
-static CPU_LOCK: RwLock<()> = RwLock::new(());
-
-/// A test's shared or exclusive use of the machine.
-#[expect(dead_code, reason = "held, never read")]
-enum CpuLock {
-    Shared(RwLockReadGuard<'static, ()>),
-    Exclusive(RwLockWriteGuard<'static, ()>),
-}
-
-impl CpuLock {
-    fn shared() -> Self {
-        Self::Shared(CPU_LOCK.read().unwrap_or_else(PoisonError::into_inner))
-    }
-
-    /// Waits until no other test runs. It polls the lock, because blocking on the write lock would
-    /// keep other tests from taking the read lock meanwhile.
-    fn exclusive() -> Self {
-        let free = || match CPU_LOCK.try_write() {
-            Ok(lock) => Some(lock),
-            Err(TryLockError::Poisoned(error)) => Some(error.into_inner()),
-            Err(TryLockError::WouldBlock) => None,
-        };
-        let what = "all other tests have ended";
-        Self::Exclusive(wait::until_some(what, Duration::from_mins(60), free))
-    }
-}
 
 /// A fleet of targets, a remote-write receiver, and the node configuration that connects them.
 struct Testbed {
     dir: tempfile::TempDir,
     fleet: Fleet,
     sink: Sink,
-    /// The test's claim on the CPUs. It is the last field, so that it is released after the
-    /// processes have ended.
-    _lock: CpuLock,
 }
 
 impl Testbed {
     /// Starts the fleet and the receiver on the host given by `place`.
     fn new(size: Size, place: &Place) -> Self {
-        Self::of(CpuLock::shared(), size, place)
-    }
-
-    /// Waits until no other test runs, then starts the fleet and the receiver.
-    fn exclusive(size: Size, place: &Place) -> Self {
-        Self::of(CpuLock::exclusive(), size, place)
-    }
-
-    fn of(lock: CpuLock, size: Size, place: &Place) -> Self {
         let dir = temp_dir();
         let fleet = Fleet::start(dir.path(), size, place);
         let sink = Sink::start(dir.path(), size, place, &[]);
-        Self {
-            dir,
-            fleet,
-            sink,
-            _lock: lock,
-        }
+        Self { dir, fleet, sink }
     }
 
     fn path(&self) -> &Path {

@@ -12,8 +12,6 @@ use ringscrape_tests::place::Place;
 use ringscrape_tests::process::Process;
 use ringscrape_tests::{debian, wait};
 
-use crate::CpuLock;
-
 /// Index of the DNS server's host; the other hosts run nodes.
 const SERVER: usize = 0;
 /// An address that no host has.
@@ -75,7 +73,6 @@ fn wait_members(nodes: &[&Node], count: u64) {
 
 #[test]
 fn nodes_find_each_other_by_names() {
-    let _lock = CpuLock::shared();
     let Some(program) = debian::program("dnsmasq", "dnsmasq-base") else {
         return;
     };
@@ -147,7 +144,6 @@ fn nodes_find_each_other_by_names() {
 
 #[test]
 fn a_node_whose_join_name_resolves_late_founds_no_cluster() {
-    let _lock = CpuLock::shared();
     let Some(program) = debian::program("dnsmasq", "dnsmasq-base") else {
         return;
     };

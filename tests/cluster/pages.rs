@@ -52,7 +52,7 @@ fn pages_at_10_000_targets_do_not_stall_scraping() {
     let Some(chromium) = debian::program("chromium", "chromium") else {
         return;
     };
-    let testbed = Testbed::exclusive(SIZE, &Place::Loopback);
+    let testbed = Testbed::new(SIZE, &Place::Loopback);
     let mut nodes = testbed.nodes(&["a", "b", "c"], &["--web.enable-remote-write-receiver"]);
     testbed.start(&mut nodes, 3);
     testbed.fleet.wait_rounds(1);

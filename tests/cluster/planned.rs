@@ -3,7 +3,6 @@
 //! After each change, all targets are scraped once before the next change. The counts of missed and
 //! doubled scrapes are cumulative, and reflect a change within two scrape intervals.
 
-use ringscrape_tests::demanding;
 use ringscrape_tests::load::Size;
 use ringscrape_tests::node::{self, Node};
 use ringscrape_tests::place::Place;
@@ -33,7 +32,6 @@ pub(crate) fn three(testbed: &Testbed, flags: &[&str]) -> Vec<Node> {
 
 #[test]
 fn joins_leaves_and_another_configuration_miss_and_double_nothing() {
-    let _turn = demanding::turn();
     let testbed = Testbed::new(SIZE, &Place::Loopback);
     let mut nodes = three(&testbed, DROPS);
     testbed.assert_exactly_once("three nodes began one after another");
@@ -68,7 +66,6 @@ fn joins_leaves_and_another_configuration_miss_and_double_nothing() {
 
 #[test]
 fn restarts_of_all_miss_and_double_nothing() {
-    let _turn = demanding::turn();
     let testbed = Testbed::new(SIZE, &Place::Loopback);
     let mut nodes = testbed.nodes(&["a", "b", "c", "d"], DROPS);
     let peers = node::addresses(&nodes);

@@ -10,8 +10,6 @@ use ringscrape_tests::node::{self, Node};
 use ringscrape_tests::place::Place;
 use ringscrape_tests::recorder::{Recorder, Sample};
 
-use crate::CpuLock;
-
 const TARGETS: usize = 12;
 const INTERVAL_MS: i64 = 4_000;
 /// How far the offset between replicas may deviate from half an interval. Scrape times are rounded
@@ -73,7 +71,6 @@ fn owners(node: &Node) -> BTreeMap<(String, String), String> {
 
 #[test]
 fn replicas_go_on_when_a_node_dies() {
-    let _lock = CpuLock::shared();
     let dir = temp_dir();
     // With two replicas, a target sees two evenly spaced scrapes per interval. Samples are sent at
     // once, because a killed node's unsent samples would never arrive.

@@ -1,6 +1,5 @@
 //! Limits on series, with a real Prometheus as the receiver.
 
-use super::CpuLock;
 use ringscrape_tests::exporter::{Exporter, Page};
 use ringscrape_tests::files::temp_dir;
 use ringscrape_tests::node::{self, Node};
@@ -81,7 +80,6 @@ fn series_ever(prometheus: &Prometheus, matcher: &str) -> usize {
 
 #[test]
 fn admitted_series_outlast_a_kill_a_restart_while_down_and_moves() {
-    let _lock = CpuLock::shared();
     let Some(prometheus) = Prometheus::start(&[]) else {
         return;
     };
@@ -157,7 +155,6 @@ fn admitted_series_outlast_a_kill_a_restart_while_down_and_moves() {
 
 #[test]
 fn admitted_series_outlast_a_takeover_from_a_node_that_never_returns() {
-    let _lock = CpuLock::shared();
     let Some(prometheus) = Prometheus::start(&[]) else {
         return;
     };
@@ -184,7 +181,6 @@ fn admitted_series_outlast_a_takeover_from_a_node_that_never_returns() {
 #[test]
 #[ignore = "three starts and a join take half a minute"]
 fn admitted_series_get_their_places_back_after_all_nodes_were_down() {
-    let _lock = CpuLock::shared();
     let Some(prometheus) = Prometheus::start(&[]) else {
         return;
     };
@@ -213,7 +209,6 @@ fn admitted_series_get_their_places_back_after_all_nodes_were_down() {
 
 #[test]
 fn a_label_sets_and_lifts_the_limit_of_one_target() {
-    let _lock = CpuLock::shared();
     let Some(prometheus) = Prometheus::start(&[]) else {
         return;
     };
@@ -246,7 +241,6 @@ fn a_label_sets_and_lifts_the_limit_of_one_target() {
 #[test]
 #[ignore = "a budget takes series away only after half a minute"]
 fn a_flood_takes_only_what_the_others_leave_of_a_budget() {
-    let _lock = CpuLock::shared();
     let Some(prometheus) = Prometheus::start(&[]) else {
         return;
     };

@@ -13,7 +13,7 @@ use std::sync::{Mutex, OnceLock};
 
 use case::Case;
 use ringscrape_tests::engine::Engine;
-use ringscrape_tests::{demanding, exporter, net};
+use ringscrape_tests::{exporter, net};
 use run::Outcome;
 
 fn folder() -> PathBuf {
@@ -38,7 +38,6 @@ const RUNS_MAX: usize = 5;
 /// Runs all test cases, and repeats the run if a scrape time coincided with an explicit timestamp
 /// in a body. Returns the outcome and the targets' port.
 fn run(engine: Engine) -> (Outcome, u16) {
-    let _turn = demanding::turn();
     let mut port = PORT
         .lock()
         .unwrap_or_else(std::sync::PoisonError::into_inner);

@@ -15,7 +15,7 @@ use ringscrape_tests::load::{Fleet, Size};
 use ringscrape_tests::node::{self, Node};
 use ringscrape_tests::place::Place;
 use ringscrape_tests::recorder::Recorder;
-use ringscrape_tests::{demanding, wait};
+use ringscrape_tests::wait;
 use serde_json::json;
 
 const LIMIT: Duration = Duration::from_secs(60);
@@ -58,7 +58,6 @@ fn wait_applied(nodes: &[Node], limit: Duration, name: &str, before: u64) -> u64
 
 #[test]
 fn etcd_that_fails_stops_nothing_and_all_nodes_converge() {
-    let _turn = demanding::turn();
     let dir = temp_dir();
     let Some(mut etcd) = Etcd::start(dir.path()) else {
         return;

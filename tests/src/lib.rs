@@ -13,7 +13,6 @@ pub mod certificates;
 pub mod clock;
 pub mod command;
 pub mod debian;
-pub mod demanding;
 pub mod engine;
 pub mod etcd;
 pub mod exporter;

@@ -38,13 +38,9 @@ pub fn free_address() -> SocketAddr {
     panic!("cannot find a free loopback port");
 }
 
+/// Reserves a port against other tests in any process; `None` if it is already reserved.
 fn claim_port(port: u16) -> Option<UnixDatagram> {
-    claim(&format!("port-{port}"))
-}
-
-/// Reserves `name` against other tests in any process; `None` if it is already reserved.
-pub(crate) fn claim(name: &str) -> Option<UnixDatagram> {
-    let name = UnixAddress::from_abstract_name(format!("ringscrape-tests-{name}"));
+    let name = UnixAddress::from_abstract_name(format!("ringscrape-tests-port-{port}"));
     UnixDatagram::bind_addr(&name.ok()?).ok()
 }
 

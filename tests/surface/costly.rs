@@ -15,7 +15,7 @@ use ringscrape_tests::files::temp_dir;
 use ringscrape_tests::load::{Fleet, Size};
 use ringscrape_tests::node::{self, Node};
 use ringscrape_tests::place::Place;
-use ringscrape_tests::{demanding, http, wait};
+use ringscrape_tests::{http, wait};
 use serde_json::{Value, json};
 
 use crate::{LIMIT, ringscrape};
@@ -204,7 +204,6 @@ fn ask(node: &Node, request: &Request, patience: Duration) {
 #[ignore = "runs with --deep"]
 fn twenty_clients_with_the_costliest_requests_make_a_thousand_targets_miss_no_slot() {
     let Some(_) = ringscrape() else { return };
-    let _turn = demanding::turn();
     let (dir, large) = (temp_dir(), large_target());
     let size = Size {
         targets: 1_000,

@@ -29,7 +29,7 @@ fn with_keys(config: &str, keys: &[&str]) -> String {
 /// Starts the VictoriaMetrics beside the current vmagent, set up as the manual says.
 fn victoria(dir: &Path) -> Option<(Process, SocketAddr)> {
     let Some(vmagent) = std::env::var_os("RINGSCRAPE_TEST_VMAGENT") else {
-        debian::skip("RINGSCRAPE_TEST_VMAGENT is not set; `cargo xtask test` sets it");
+        debian::skip("RINGSCRAPE_TEST_VMAGENT is not set; `cargo xtask test --deep` sets it");
         return None;
     };
     let rules = "- {source_labels: [service.name], regex: (.+), target_label: job}\n\

@@ -1,7 +1,6 @@
 //! Asks a cluster why series are missing, by command and in a browser, and tries other rules.
 
 use super::browser::Browser;
-use crate::CpuLock;
 use ringscrape_tests::command::{Output, assert_contains, cli, run};
 use ringscrape_tests::exporter::{Exporter, Page};
 use ringscrape_tests::files::temp_dir;
@@ -23,12 +22,11 @@ struct Shop {
     config: String,
     _receiver: Recorder,
     dir: tempfile::TempDir,
-    _lock: CpuLock,
 }
 
 impl Shop {
     fn start() -> Self {
-        let (lock, dir) = (CpuLock::shared(), temp_dir());
+        let dir = temp_dir();
         let exporter = Exporter::start(|scrape| {
             let mut body = format!(
                 "go_gc{{token=\"hush\"}} 1\nold_orders{{token=\"hush\",page=\"{MARKUP}\"}} 1\n\
@@ -86,7 +84,6 @@ impl Shop {
             config,
             _receiver: receiver,
             dir,
-            _lock: lock,
         }
     }
 }

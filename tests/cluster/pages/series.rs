@@ -7,10 +7,9 @@ use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use ringscrape_tests::exporter::{Exporter, Page};
 use ringscrape_tests::files::temp_dir;
 use ringscrape_tests::recorder::Recorder;
-use ringscrape_tests::{debian, demanding, node};
+use ringscrape_tests::{debian, node};
 
 use super::browser::Browser;
-use crate::CpuLock;
 
 const MARKUP: &str = "<img src=x onerror=alert(1)><b>";
 const HAS_NO_MARKUP: &str = "document.querySelector('main img, main b') === null";
@@ -72,11 +71,9 @@ fn look_at_targets(browser: &mut Browser) {
 
 #[test]
 fn three_clicks_lead_to_the_label_of_a_flood() {
-    let _turn = demanding::turn();
     let Some(chromium) = debian::program("chromium", "chromium") else {
         return;
     };
-    let _lock = CpuLock::shared();
     let is_flooding = Arc::new(AtomicBool::new(false));
     let flood = is_flooding.clone();
     let exporter = Exporter::start(move |scrape| {

@@ -17,8 +17,6 @@ use ringscrape_tests::server::{Request, Server, answer};
 use ringscrape_tests::wait;
 use serde_json::{Value, json};
 
-use crate::CpuLock;
-
 pub(super) const TARGETS: usize = 60;
 pub(super) const NAMES: [&str; 3] = ["a", "b", "c"];
 pub(super) const LIMIT: Duration = Duration::from_secs(90);
@@ -36,7 +34,6 @@ pub(super) struct Bed {
     /// The status that they get.
     pub(super) status: Arc<AtomicU16>,
     dir: tempfile::TempDir,
-    _lock: CpuLock,
 }
 
 impl Bed {
@@ -47,7 +44,6 @@ impl Bed {
 
     /// Like `new`. `page` gets the number of the scrape, which is to be the value of `x`.
     pub(super) fn exposing(page: fn(u64) -> String) -> Option<Self> {
-        let _lock = CpuLock::shared();
         let (prometheus, dir) = (Prometheus::start(&[])?, temp_dir());
         let scrapes = Arc::new(AtomicU64::new(0));
         let counter = scrapes.clone();
@@ -76,7 +72,6 @@ impl Bed {
             cut,
             status,
             dir,
-            _lock,
         };
         bed.set_flags(&[]);
         for name in NAMES {

@@ -9,7 +9,6 @@ use ringscrape_tests::wait;
 use serde_json::{Value, json};
 
 use super::bed::{LIMIT, NAMES};
-use crate::CpuLock;
 
 fn pods(numbers: Range<usize>) -> Vec<Value> {
     let pod = |n| {
@@ -73,7 +72,7 @@ fn start(dir: &std::path::Path, is_reachable: bool) -> (ApiServer, ApiServer, Ve
 
 #[test]
 fn a_node_that_never_reaches_the_api_server_gets_no_pods() {
-    let (_lock, dir) = (CpuLock::shared(), temp_dir());
+    let dir = temp_dir();
     let (api, _closed, nodes) = start(dir.path(), false);
     let problem = "c has no answer from the discovery of job pods";
     wait_covered(&api, &nodes, 30, problem);
@@ -85,7 +84,7 @@ fn a_node_that_never_reaches_the_api_server_gets_no_pods() {
 
 #[test]
 fn pods_that_are_made_after_a_node_has_lost_the_api_server_are_scraped() {
-    let (_lock, dir) = (CpuLock::shared(), temp_dir());
+    let dir = temp_dir();
     let (api, mut of_last, nodes) = start(dir.path(), true);
     node::wait_shared(&nodes, 30);
     of_last.stop();

@@ -11,7 +11,7 @@ use ringscrape_tests::prometheus::Prometheus;
 use ringscrape_tests::protobuf::series;
 use ringscrape_tests::recorder::Recorder;
 use ringscrape_tests::server::{self, Server};
-use ringscrape_tests::{demanding, net, wait};
+use ringscrape_tests::{net, wait};
 
 use super::{SOON, assert_nothing_lost, now_ms, one_endpoint, push, snappy, start, try_push};
 use crate::{LIMIT, one_job};
@@ -38,7 +38,8 @@ fn request(instance: u64, count: u64, at_ms: i64) -> Vec<u8> {
 #[test]
 #[ignore = "needs over 4,000 open files; runs with --deep"]
 fn a_thousand_senders_keep_their_connections_and_a_thousand_targets_their_slots() {
-    let (_turn, dir, recorder) = (demanding::turn(), temp_dir(), Recorder::start());
+    let dir = temp_dir();
+    let recorder = Recorder::start();
     let fleet = Fleet::start(
         dir.path(),
         Size {
@@ -83,7 +84,8 @@ fn a_thousand_senders_keep_their_connections_and_a_thousand_targets_their_slots(
 
 #[test]
 fn the_largest_requests_cost_no_slot() {
-    let (_turn, exporter, nobody) = (demanding::turn(), Exporter::counting(), net::free_address());
+    let exporter = Exporter::counting();
+    let nobody = net::free_address();
     let relay = start(
         &one_job(&format!("http://{nobody}/w"), exporter.address()),
         &["--shards=1"],
@@ -106,7 +108,7 @@ fn the_largest_requests_cost_no_slot() {
 
 #[test]
 fn a_backfill_that_the_receiver_refuses_costs_no_slot_and_no_scrape() {
-    let (_turn, exporter) = (demanding::turn(), Exporter::counting());
+    let exporter = Exporter::counting();
     let Some(store) = Prometheus::start(&[]) else {
         return;
     };
@@ -142,7 +144,7 @@ fn a_backfill_that_the_receiver_refuses_costs_no_slot_and_no_scrape() {
 
 #[test]
 fn ever_new_series_stay_within_the_memory_limit() {
-    let (_turn, nobody) = (demanding::turn(), net::free_address());
+    let nobody = net::free_address();
     // With an external label, the queue derives a block from each that it reads.
     let endpoint = one_endpoint(&format!("http://{nobody}/w"), "");
     let config = format!("global: {{external_labels: {{site: a}}}}\n{endpoint}");
@@ -163,7 +165,7 @@ fn ever_new_series_stay_within_the_memory_limit() {
 #[test]
 #[ignore = "loads two cores for half a minute; runs with --deep"]
 fn eight_urls_share_the_memory_for_their_backlogs() {
-    let (_turn, nobody) = (demanding::turn(), net::free_address());
+    let nobody = net::free_address();
     let urls = Vec::from_iter((0..8).map(|n| format!("http://{nobody}/{n}")));
     let config = format!(
         "global: {{external_labels: {{site: a}}}}\n\

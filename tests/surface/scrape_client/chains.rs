@@ -8,7 +8,7 @@ use openssl::nid::Nid;
 use ringscrape_tests::engine::{Engine, Running};
 use ringscrape_tests::files::{temp_dir, write_file};
 use ringscrape_tests::kubernetes::Prometheus;
-use ringscrape_tests::{demanding, wait};
+use ringscrape_tests::wait;
 use serde_json::json;
 
 use super::issuing::*;
@@ -268,7 +268,6 @@ fn no_chain_is_accepted_that_prometheus_refuses() {
     if crate::ringscrape().is_none() || !Engine::Agent.is_there() {
         return;
     }
-    let _turn = demanding::turn();
     let seed = std::env::var("RINGSCRAPE_TEST_SEED").unwrap_or_default();
     let (cases, dir, server) = (cases(&seed), temp_dir(), Server::start());
     // Prometheus lists no target for a job whose file has no usable certificate.

@@ -2,7 +2,6 @@
 //! reload.
 
 use super::site::{Site, TLS, UP, https};
-use ringscrape_tests::demanding;
 use ringscrape_tests::net::free_address;
 
 #[test]
@@ -47,7 +46,6 @@ fn files_that_are_missing_wrong_and_replaced() {
 
 #[test]
 fn many_targets_that_restart_together_are_reached_again() {
-    let _turn = demanding::turn();
     let Some(mut site) = Site::new() else { return };
     let tls = free_address();
     let servers = [format!("listen {tls} ssl backlog=1024;")];

@@ -10,6 +10,7 @@ use crate::tools::Tool;
 const CARGO_DENY: Tool = Tool {
     name: "cargo-deny",
     version: "0.19.0",
+    may_be_newer: false,
     is_prebuilt: true,
 };
 const RULES: &str = ".cargo/deny.toml";

@@ -3,20 +3,23 @@
 #![forbid(unsafe_code)]
 
 mod bounded;
+mod checked;
 mod cost;
-mod counts;
+mod deep;
 mod deny;
 mod dist;
 mod fuzz;
 mod guided;
 mod instructions;
+mod junit;
+mod lint;
+mod nextest;
 mod packages;
 mod public_items;
 mod released;
 mod report;
 mod run;
 mod simulations;
-mod suites;
 mod test;
 mod tidy;
 mod tools;
@@ -31,13 +34,15 @@ const USAGE: &str = "\
 Usage: cargo xtask COMMAND
 
 Commands:
-  test [--quick | --deep]
-                   check format, tidy, licences and clippy, and run the tests. --quick skips the
-                   tests that start whole processes; --deep adds long simulations, fuzzing,
-                   instruction counts, advisories, the public items, and more random cases
-  test --deep PART...
-                   run only these parts: suites, epoll, heavy, simulations, instructions,
+  test [--quick]   run the tests. --quick skips those that start whole processes
+  test CRATE [FILTER...]
+                   run the tests of one crate whose names contain a filter. The end-to-end tests
+                   are the crate `tests`
+  test --deep [PART...]
+                   run lint and all tests, with more random cases, long simulations and fuzzing; or
+                   only these parts: end-to-end, epoll, heavy, unit, simulations, instructions,
                    public-items, fuzz
+  lint             check format, tidy, licences and clippy, and run each benchmark once
   tidy             check the rules of this repository that no other tool checks
   deny             check the licences and security advisories of dependencies, with cargo-deny
   public-items     compare the crates' public items with the last release, with cargo-semver-checks,
@@ -62,17 +67,24 @@ fn main() -> ExitCode {
     let root = root();
     let mut report = Report::default();
     match words.as_slice() {
-        ["test"] => test::run(&root, test::Extent::Usual, &mut report),
-        ["test", "--deep"] => test::run(&root, test::Extent::Deep, &mut report),
+        ["test"] => test::usual(&root, &mut report),
+        ["test", "--quick"] => test::quick(&root, &mut report),
+        ["test", "--deep"] => deep::run(&root, &mut report),
         ["test", "--deep", names @ ..] => match names
             .iter()
-            .map(|name| test::part(name))
+            .map(|name| deep::part(name))
             .collect::<Option<Vec<_>>>()
         {
             Some(parts) => parts.iter().for_each(|part| part(&root, &mut report)),
             None => return usage(),
         },
-        ["test", "--quick"] => test::run(&root, test::Extent::Quick, &mut report),
+        ["test", name, filters @ ..] if !name.starts_with('-') => {
+            test::one_crate(&root, name, filters, &mut report);
+        }
+        ["lint"] => {
+            packages::run(&mut report);
+            lint::run(&root, &mut report);
+        }
         ["tidy"] => tidy::run(&root, &mut report),
         ["deny"] => {
             deny::licences(&root, &mut report);

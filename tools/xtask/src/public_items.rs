@@ -15,6 +15,7 @@ use crate::tools::Tool;
 const SEMVER_CHECKS: Tool = Tool {
     name: "cargo-semver-checks",
     version: "0.51.0",
+    may_be_newer: false,
     is_prebuilt: false,
 };
 /// Crates that `engine/docs/compatibility.md` excludes from the promise.

@@ -27,7 +27,7 @@ pub(crate) fn source(root: &Path, commit: &str, folder: &Path) -> Result<PathBuf
 
 /// The folder in which `build` names each program by its commit.
 pub(crate) fn programs(root: &Path) -> PathBuf {
-    run::target_dir(root).join("released")
+    run::cache_dir(root).join("released")
 }
 
 /// Builds the missing programs of the releases that can share a cluster with today's, which are all

@@ -2,22 +2,29 @@
 
 use std::time::{Duration, Instant};
 
-use crate::counts::{Counts, Skip};
+use crate::junit::{Test, Verdict};
 use crate::run::say;
 
 /// How many entries the lists of slowest steps and tests show.
 const SLOWEST: usize = 20;
 
+/// A test or step that could not run.
+#[derive(Debug)]
+struct Skip {
+    name: String,
+    reason: String,
+    /// Whether the kernel lacks or forbids what it needs.
+    is_forbidden: bool,
+}
+
 /// The results of the steps and tests that have run so far.
 #[derive(Debug, Default)]
 pub(crate) struct Report {
     passed: usize,
-    /// Tests that were left out because of `#[ignore]`.
-    pub(crate) ignored: usize,
     failures: Vec<String>,
     skipped: Vec<Skip>,
     notes: Vec<String>,
-    /// The duration of each step and test suite.
+    /// The duration of each step.
     took: Vec<(String, Duration)>,
     tests_took: Vec<(String, Duration)>,
 }
@@ -38,22 +45,34 @@ impl Report {
         }
     }
 
-    /// Records the test results of one suite.
-    pub(crate) fn suite(&mut self, name: &str, counts: Counts) {
-        self.passed += counts.passed;
-        self.ignored += counts.ignored;
-        let named = |test: String| format!("{name}: {test}");
-        self.failures.extend(counts.failed.into_iter().map(named));
-        self.skipped
-            .extend(counts.skipped.into_iter().map(|skip| Skip {
-                name: named(skip.name),
-                ..skip
-            }));
-        let timed = |(test, took): (String, Duration)| (format!("{name}: {test}"), took);
-        self.tests_took.extend(counts.took.into_iter().map(timed));
+    /// Runs a step that later ones need, and returns its value unless it has failed.
+    pub(crate) fn attempt<T>(
+        &mut self,
+        name: &str,
+        step: impl FnOnce() -> Result<T, String>,
+    ) -> Option<T> {
+        let result = self.timed(name, |_| step());
+        self.step(name, result.as_ref().err().cloned().as_slice());
+        result.ok()
     }
 
-    /// Records a step that lacks a program.
+    /// Records the result of a test.
+    pub(crate) fn test(&mut self, test: Test) {
+        let name = test.name.clone();
+        self.tests_took.push((test.name, test.took));
+        match test.verdict {
+            Verdict::Passed => self.passed += 1,
+            Verdict::Failed(cause) => self.failures.push(format!("{name}: {cause}")),
+            Verdict::Skipped(reason) => self.skip(&name, &reason),
+            Verdict::Forbidden(reason) => self.skipped.push(Skip {
+                name,
+                reason,
+                is_forbidden: true,
+            }),
+        }
+    }
+
+    /// Records a step or test that lacks a program.
     pub(crate) fn skip(&mut self, name: &str, reason: &str) {
         let (name, reason) = (name.to_owned(), reason.to_owned());
         self.skipped.push(Skip {
@@ -76,23 +95,26 @@ impl Report {
         self.notes.push(text.to_owned());
     }
 
-    /// Records how long a step or suite took.
-    pub(crate) fn took(&mut self, name: &str, time: Duration) {
-        self.took.push((name.to_owned(), time));
-    }
-
     /// Runs a step and records how long it took.
     pub(crate) fn timed<T>(&mut self, name: &str, step: impl FnOnce(&mut Self) -> T) -> T {
         let began = Instant::now();
         let result = step(self);
-        self.took(name, began.elapsed());
+        self.took.push((name.to_owned(), began.elapsed()));
         result
     }
 
-    /// Adds the report of another thread.
-    pub(crate) fn merge(&mut self, other: Self) {
+    /// Runs two sequences of steps at the same time.
+    pub(crate) fn side_by_side(
+        &mut self,
+        first: impl FnOnce(&mut Self),
+        second: impl FnOnce(&mut Self) + Send,
+    ) {
+        let mut other = Self::default();
+        std::thread::scope(|scope| {
+            scope.spawn(|| second(&mut other));
+            first(self);
+        });
         self.passed += other.passed;
-        self.ignored += other.ignored;
         self.failures.extend(other.failures);
         self.skipped.extend(other.skipped);
         self.notes.extend(other.notes);
@@ -107,7 +129,7 @@ impl Report {
 
     /// Prints the summary.
     pub(crate) fn print(&self) {
-        print_longest("slowest steps and suites (may overlap)", &self.took);
+        print_longest("slowest steps (may overlap)", &self.took);
         print_longest("slowest tests", &self.tests_took);
         say("");
         for note in &self.notes {
@@ -151,40 +173,40 @@ fn longest(took: &[(String, Duration)]) -> Vec<&(String, Duration)> {
 mod tests {
     use super::*;
 
+    fn test(name: &str, verdict: Verdict) -> Test {
+        Test {
+            name: name.to_owned(),
+            took: Duration::ZERO,
+            verdict,
+        }
+    }
+
     #[test]
     fn steps_and_tests_are_counted_alike() {
         let mut report = Report::default();
-        report.step("a", &[]);
-        report.step("b", &["broken".to_owned(), "worse".to_owned()]);
-        let mut counts = Counts::default();
-        counts.take("test d ... FAILED");
-        counts.take("test result: FAILED. 3 passed; 1 failed; 0 ignored");
-        let mut beside = Report::default();
-        beside.suite("c", counts);
-        report.merge(beside);
-        assert_eq!(report.last_line(), "4 passed, 2 failed, 0 skipped");
-        assert_eq!(report.failures[1], "c: test d");
-        assert_eq!(report.failed(), 2);
+        report.side_by_side(
+            |report| {
+                report.step("a", &[]);
+                report.step("b", &["broken".to_owned(), "worse".to_owned()]);
+            },
+            |report| {
+                report.test(test("c", Verdict::Passed));
+                report.test(test("d", Verdict::Failed("late".to_owned())));
+            },
+        );
+        assert_eq!(report.last_line(), "2 passed, 2 failed, 0 skipped");
+        assert_eq!(report.failures, ["b (2 problems)", "d: late"]);
     }
 
     #[test]
     fn a_skipped_test_has_not_passed_and_fails_in_ci_unless_the_kernel_forbids_it() {
-        let (counts, rest) = Counts::read(
-            "successes:\n\n---- a stdout ----\nskipped by the kernel: no IPv6\nskipped: no etcd\nskipped: no curl\n\n\
-             ---- b stdout ----\nskipped by the kernel: no ptrace\n\n\
-             ---- c stdout ----\ntest result: ok. 1 passed; 0 failed\n\n\
-             successes:\n    a\n    b\n    c\n\ntest result: ok. 3 passed; 0 failed; 0 ignored",
-        );
-        assert!(!rest.contains("stdout"));
         let mut report = Report::default();
-        report.suite("s", counts);
-        assert_eq!(report.last_line(), "1 passed, 0 failed, 2 skipped");
+        report.test(test("a", Verdict::Skipped("no etcd".to_owned())));
+        report.test(test("b", Verdict::Forbidden("no ptrace".to_owned())));
+        assert_eq!(report.last_line(), "0 passed, 0 failed, 2 skipped");
         report.fail_skips();
-        assert_eq!(report.last_line(), "1 passed, 1 failed, 1 skipped");
-        assert_eq!(
-            report.failures,
-            ["s: test a must run with CI=true: no etcd"]
-        );
+        assert_eq!(report.last_line(), "0 passed, 1 failed, 1 skipped");
+        assert_eq!(report.failures, ["a must run with CI=true: no etcd"]);
     }
 
     #[test]

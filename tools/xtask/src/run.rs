@@ -1,6 +1,6 @@
 //! Helpers for running external commands and managing their processes.
 
-use std::ffi::OsString;
+use std::ffi::OsStr;
 use std::io::{self, Write};
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -23,12 +23,12 @@ pub(crate) fn cargo(root: &Path, arguments: &[&str]) -> Command {
 
 /// Builds a command for one of the scripts in `tools/xtask`.
 pub(crate) fn script(root: &Path, name: &str) -> Command {
-    as_by_hand(root, root.join("tools/xtask").join(name).into())
+    as_by_hand(root, root.join("tools/xtask").join(name))
 }
 
 /// Leaves out the variables that describe xtask's own package. Some build scripts watch them, so
 /// cargo would build again what it has built by hand.
-fn as_by_hand(root: &Path, program: OsString) -> Command {
+pub(crate) fn as_by_hand(root: &Path, program: impl AsRef<OsStr>) -> Command {
     let mut command = Command::new(program);
     for (name, _) in std::env::vars_os() {
         let text = name.to_string_lossy();
@@ -45,10 +45,24 @@ pub(crate) fn target_dir(root: &Path) -> PathBuf {
     root.join(std::env::var_os("CARGO_TARGET_DIR").unwrap_or_else(|| "target".into()))
 }
 
+/// The folder for what takes long to get and does not depend on the code, such as tools and the
+/// programs of releases. All checkouts share it, and `cargo clean` leaves it.
+pub(crate) fn cache_dir(root: &Path) -> PathBuf {
+    let named = std::env::var_os("XDG_CACHE_HOME").map(PathBuf::from);
+    let caches = named.filter(|folder| folder.is_absolute());
+    let caches = caches.or_else(|| Some(std::env::home_dir()?.join(".cache")));
+    caches.map_or_else(|| target_dir(root), |folder| folder.join("ringscrape"))
+}
+
 /// The output of `cargo metadata` with these flags.
 pub(crate) fn metadata(root: &Path, flags: &[&str]) -> Result<serde_json::Value, String> {
     let text = output(cargo(root, &["metadata", "--format-version=1"]).args(flags))?;
     serde_json::from_str(&text).map_err(|error| error.to_string())
+}
+
+/// Copies a command, for callers that are given a priority.
+pub(crate) fn at_usual_priority(command: &Command) -> Command {
+    with_settings_of(Command::new(command.get_program()), command)
 }
 
 /// Wraps a command to run under `SCHED_IDLE` (sched(7)), if `chrt` is available.
@@ -64,7 +78,7 @@ pub(crate) fn in_idle_time(command: &Command) -> Command {
         can.is_ok()
     });
     if !*HAS_CHRT {
-        return with_settings_of(Command::new(command.get_program()), command);
+        return at_usual_priority(command);
     }
     let mut idle = Command::new("chrt");
     idle.args(["--idle", "0"]).arg(command.get_program());
@@ -77,15 +91,6 @@ pub(crate) fn at_low_priority(command: &Command) -> Command {
     let mut nice = Command::new("nice");
     nice.args(["-n", "10"]).arg(command.get_program());
     with_settings_of(nice, command)
-}
-
-/// Moves a process and its descendants to `SCHED_IDLE`. New children inherit the class.
-pub(crate) fn make_idle(id: u32) {
-    visit_tree(id, &mut |id| {
-        let words = ["--all-tasks", "--idle", "--pid", "0", &id.to_string()];
-        // Ignore errors, because the process may have exited already.
-        let _ = output(Command::new("chrt").args(words));
-    });
 }
 
 /// Kills a process and its descendants.

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use crate::bounded::{self, Ending};
 use crate::report::Report;
-use crate::run;
+use crate::{checked, run};
 
 /// The name and flags of each simulation described in `tests/simulator/README.md`.
 const RUNS: [(&str, &str); 8] = [
@@ -36,6 +36,8 @@ const RUNS: [(&str, &str); 8] = [
 ];
 /// Random seeds for the simulations of small clusters with many faults.
 const SEEDS: std::ops::Range<u32> = 31..131;
+/// A simulation that takes longer is taken to hang.
+const TIME_LIMIT: Duration = Duration::from_hours(1);
 
 /// The first random seed. It follows from the commit, so that no code has been fitted to it.
 pub(crate) fn first_seed(root: &Path) -> Result<u32, String> {
@@ -50,12 +52,23 @@ pub(crate) fn first_seed(root: &Path) -> Result<u32, String> {
     seed.ok_or_else(|| format!("{commit:?} is not a commit"))
 }
 
-/// Runs all simulations, each for at most `limit`. `programs` is the simulator binary's directory.
-pub(crate) fn run(root: &Path, programs: &Path, limit: Duration, report: &mut Report) {
+/// Builds the simulator, and runs all simulations.
+pub(crate) fn run(root: &Path, report: &mut Report) {
+    // With `--tests`, the dependencies have the features that they have in the other builds.
+    let words = [
+        "build",
+        "--package=ringscrape-simulator",
+        "--bins",
+        "--tests",
+    ];
+    let build = || run::checked(&mut run::in_idle_time(&checked::cargo(root, &words)));
+    if report.attempt("build of the simulator", build).is_none() {
+        return;
+    }
     let simulate = |flags: &str| -> Vec<String> {
-        let mut command = Command::new(programs.join("ringscrape-simulator"));
+        let mut command = Command::new(checked::program(root, "ringscrape-simulator"));
         command.args(flags.split_whitespace());
-        match bounded::run("simulation", &mut run::in_idle_time(&command), limit) {
+        match bounded::run("simulation", &mut run::in_idle_time(&command), TIME_LIMIT) {
             (_, Ending::Success) => Vec::new(),
             (output, _) => vec![output],
         }

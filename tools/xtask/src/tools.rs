@@ -1,4 +1,4 @@
-//! Finds the cargo tools that checks use, and installs missing ones under `target/tools`.
+//! Finds the cargo tools that checks use, and installs missing ones in the cache.
 
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -9,6 +9,8 @@ use crate::run;
 pub(crate) struct Tool {
     pub(crate) name: &'static str,
     pub(crate) version: &'static str,
+    /// Whether a later version on `PATH` will do.
+    pub(crate) may_be_newer: bool,
     /// Whether conda-forge has a build of it, which saves minutes of compiling.
     pub(crate) is_prebuilt: bool,
 }
@@ -20,7 +22,7 @@ impl Tool {
     /// It could not be installed.
     pub(crate) fn find(&self, root: &Path) -> Result<PathBuf, String> {
         let Self { name, version, .. } = self;
-        let folder = run::target_dir(root).join("tools").join(name);
+        let folder = run::cache_dir(root).join("tools").join(name);
         let own = folder.join("bin").join(name);
         let mut known = [PathBuf::from(name), own.clone()].into_iter();
         if let Some(program) = known.find(|program| self.is_at(program)) {
@@ -47,6 +49,32 @@ impl Tool {
 
     fn is_at(&self, program: &Path) -> bool {
         let said = run::output(Command::new(program).arg("--version"));
-        said.is_ok_and(|text| text.split_whitespace().any(|word| word == self.version))
+        said.is_ok_and(|text| text.split_whitespace().any(|word| self.accepts(word)))
+    }
+
+    fn accepts(&self, version: &str) -> bool {
+        let numbers = |text: &str| -> Option<Vec<u32>> {
+            text.split('.').map(|number| number.parse().ok()).collect()
+        };
+        version == self.version || self.may_be_newer && numbers(version) > numbers(self.version)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn versions_are_compared_by_their_numbers() {
+        let tool = |may_be_newer| Tool {
+            name: "tool",
+            version: "0.9.132",
+            may_be_newer,
+            is_prebuilt: false,
+        };
+        let words = ["0.9.132", "0.10.0", "0.9.99", "tool"];
+        let accepted = |tool: Tool| words.map(|word| tool.accepts(word));
+        assert_eq!(accepted(tool(true)), [true, true, false, false]);
+        assert_eq!(accepted(tool(false)), [true, false, false, false]);
     }
 }
