@@ -17,8 +17,8 @@ const REFUSED_MAX: f64 = 100.0;
 
 /// The number of write requests that Prometheus has rejected so far.
 fn refused_requests(receiver: &Prometheus) -> f64 {
-    let page = http::get(receiver.address, "/metrics").map(|page| page.text());
-    let page = page.unwrap_or_default();
+    let page = http::get(receiver.address, "/metrics");
+    let page = page.expect("Prometheus answers").text();
     let all = |labels: &[&str]| sum_of_metric(&page, "prometheus_http_requests_total", labels);
     let writes = "handler=\"/api/v1/write\"";
     all(&[writes]) - all(&[writes, "code=\"200\""]) - all(&[writes, "code=\"204\""])

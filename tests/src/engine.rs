@@ -207,7 +207,8 @@ impl Running {
     }
 
     /// Sums one of the engine's own metrics over the series that have all `labels`
-    /// (`name="value"`). Returns 0 if none match.
+    /// (`name="value"`), as [`sum_of_metric`] does.
+    #[track_caller]
     pub fn metric(&self, name: &str, labels: &[&str]) -> f64 {
         sum_of_metric(&self.metrics(), name, labels)
     }
@@ -232,11 +233,18 @@ impl Running {
         });
     }
 
-    /// The text of `/metrics`; empty if the engine does not answer.
+    /// The text of `/metrics`. Panics if the engine does not answer in time.
+    #[track_caller]
     pub fn metrics(&self) -> String {
-        let page = self.get("/metrics");
-        page.map(|page| page.text()).unwrap_or_default()
+        metrics_page(|| self.get("/metrics"))
     }
+}
+
+/// Repeats a request for `/metrics` until it succeeds, because the process may be starting.
+#[track_caller]
+pub(crate) fn metrics_page(get: impl Fn() -> io::Result<http::Response>) -> String {
+    let page = || get().ok().filter(|page| page.status == 200);
+    wait::until_some("/metrics answers", METRIC_LIMIT, page).text()
 }
 
 /// Returns the sample lines of `text` with a value above zero whose metric name contains a word
@@ -259,7 +267,18 @@ pub fn metrics_above_zero(text: &str, groups: &[&str]) -> Vec<String> {
 }
 
 /// Sums the samples of metric `name` in the exposition `text` that have all `labels`.
+///
+/// # Panics
+/// If `text` is empty, or neither it nor the manual knows the metric. A metric of the manual sums
+/// to 0 while it has no series.
+#[track_caller]
 pub fn sum_of_metric(text: &str, name: &str, labels: &[&str]) -> f64 {
+    assert!(!text.is_empty(), "there is no page to read {name} from");
+    let is_named = |line: &str| line.split(['{', ' ']).next() == Some(name);
+    assert!(
+        text.lines().any(is_named) || is_in_manual(name),
+        "there is no metric {name}"
+    );
     text.lines()
         .filter_map(|line| {
             let rest = line.strip_prefix(name)?;
@@ -274,6 +293,15 @@ pub fn sum_of_metric(text: &str, name: &str, labels: &[&str]) -> f64 {
                 .then_some(value)
         })
         .sum()
+}
+
+fn is_in_manual(metric: &str) -> bool {
+    let pages = [
+        include_str!("../../engine/docs/metrics.md"),
+        include_str!("../../engine/docs/discovery-kinds.md"),
+    ];
+    let row = format!("\n| `{metric}` |");
+    pages.iter().any(|page| page.contains(&row))
 }
 
 /// The path of the `ringscrape` binary that belongs to these tests.
@@ -326,7 +354,20 @@ mod tests {
         assert_eq!(sum_of_metric(TEXT, "a_b", &[]), 7.0);
         assert_eq!(sum_of_metric(TEXT, "a_b", &["x=\"1\""]), 3.0);
         assert_eq!(sum_of_metric(TEXT, "a_bc", &[]), 5.0);
-        assert_eq!(sum_of_metric(TEXT, "none", &[]), 0.0);
+        assert_eq!(sum_of_metric(TEXT, "a_b", &["x=\"3\""]), 0.0);
+        assert_eq!(sum_of_metric(TEXT, "ringscrape_shards", &[]), 0.0);
+    }
+
+    #[test]
+    #[should_panic(expected = "there is no metric ringscrape_shard")]
+    fn an_unknown_metric_is_an_error() {
+        sum_of_metric(TEXT, "ringscrape_shard", &[]);
+    }
+
+    #[test]
+    #[should_panic(expected = "there is no page")]
+    fn a_missing_page_is_an_error() {
+        sum_of_metric("", "ringscrape_shards", &[]);
     }
 
     #[test]

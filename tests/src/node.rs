@@ -10,7 +10,7 @@ use std::time::Duration;
 use serde_json::{Value, json};
 
 use crate::command::{Output, run};
-use crate::engine::sum_of_metric;
+use crate::engine::{metrics_page, sum_of_metric};
 use crate::files::write_file;
 use crate::http::{self, Response};
 use crate::place::Place;
@@ -244,10 +244,13 @@ impl Node {
         self.metric("prometheus_target_scrape_pool_targets", &[]) as u64
     }
 
-    /// Sums one of the node's own metrics; 0 if the metric is absent or the node does not respond.
+    /// Sums one of the node's own metrics, as [`sum_of_metric`] does. Panics if the node does not
+    /// run, or does not answer in time.
+    #[track_caller]
     pub fn metric(&self, name: &str, labels: &[&str]) -> f64 {
-        let answer = self.get("/metrics");
-        answer.map_or(0.0, |answer| sum_of_metric(&answer.text(), name, labels))
+        assert!(self.running.is_some(), "{} does not run", self.name);
+        let page = metrics_page(|| self.place.get(self.web, "/metrics"));
+        sum_of_metric(&page, name, labels)
     }
 }
 

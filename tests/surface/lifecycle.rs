@@ -51,12 +51,8 @@ impl Setup {
     }
 
     fn is_last_reload_good(&self) -> bool {
-        let names = ["prometheus_agent", "prometheus", "ringscrape"];
-        let good = |name: &&str| {
-            let name = format!("{name}_config_last_reload_successful");
-            self.running.metric(&name, &[]) == 1.0
-        };
-        names.iter().any(good)
+        let name = "prometheus_config_last_reload_successful";
+        self.running.metric(name, &[]) == 1.0
     }
 }
 
