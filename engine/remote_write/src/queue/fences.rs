@@ -7,7 +7,7 @@
 use super::EVERY_TARGET;
 use super::fronts::CURRENT_MS;
 use ringscrape_wal::scrape::Position;
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 /// Begins the entry in a list of lacking tenants that has the keys of single targets instead. No
 /// tenant's id has this character.
@@ -105,23 +105,12 @@ impl Fences {
             let late = own().filter(|one| one.entry.is_some());
             keys.extend(late.flat_map(|one| &one.targets));
         }
-        let keys = Vec::from_iter(
-            keys.into_iter()
-                .filter(|key| own().any(|one| one.is_for(*key))),
-        );
+        keys.retain(|key| own().any(|one| one.is_for(*key)));
         let has_changed = own().any(|one| match one.entry {
-            Some(_) => *one.targets != keys,
+            Some(_) => !one.targets.iter().all(|key| keys.contains(key)),
             None => !keys.is_empty(),
         });
-        let rest = own()
-            .next()
-            .zip(targets_entry(&keys))
-            .map(|(whole, entry)| Fence {
-                targets: keys.into(),
-                tenants: None,
-                entry: Some(entry),
-                ..*whole
-            });
+        let rest = self.narrowed_to(id, &keys);
         self.all
             .retain(|one| one.id != id || (one.entry.is_none() && !lacking.is_empty()));
         for Fence { tenants, .. } in self.with_id(id) {
@@ -131,6 +120,26 @@ impl Fences {
         }
         self.all.extend(rest);
         has_changed
+    }
+
+    /// What remains of a fence for these targets. Each waits only in the tenants for which it was
+    /// still closed, because the results of aggregation have the same keys in all tenants.
+    fn narrowed_to(&self, id: u64, keys: &BTreeSet<u64>) -> Vec<Fence> {
+        let mut by_tenants = BTreeMap::new();
+        for fence in self.all.iter().filter(|fence| fence.id == id) {
+            let part = by_tenants.entry(&fence.tenants);
+            let (_, targets) = part.or_insert((fence, BTreeSet::new()));
+            targets.extend(keys.iter().copied().filter(|key| fence.is_for(*key)));
+        }
+        let narrowed = |(fence, targets): (&Fence, BTreeSet<u64>)| {
+            Some(Fence {
+                entry: Some(targets_entry(&targets)?),
+                targets: targets.into_iter().collect(),
+                tenants: fence.tenants.clone(),
+                ..*fence
+            })
+        };
+        by_tenants.into_values().filter_map(narrowed).collect()
     }
 
     pub(super) fn with_id(&mut self, id: u64) -> impl Iterator<Item = &mut Fence> {

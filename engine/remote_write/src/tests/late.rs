@@ -312,6 +312,18 @@ fn a_target_goes_on_waiting_when_the_other_log_names_its_whole_tenant_again() {
     assert_eq!(next.run(2, 500, NOTHING), 6 * TARGETS * SERIES);
 }
 
+#[test]
+fn a_late_target_does_not_close_a_fence_again_for_another_tenant() {
+    let mut next = World::new(true);
+    next.queue.hold(1, &[0, 1, 2], next.log.end());
+    next.queue.let_go(1, &["t1"]);
+    assert_eq!(next.run(2, 500, NOTHING), 2 * OTHERS);
+    next.queue.let_go(1, &["t1", "#2"]);
+    assert_eq!(next.run(2, 500, NOTHING), 4 * OTHERS);
+    next.queue.let_go(1, &[]);
+    assert_eq!(next.run(2, 500, NOTHING), 6 * TARGETS * SERIES);
+}
+
 /// The state in which 0.2.0 has left a queue that has deferred `A_SERIES` for `rounds`.
 fn left_by_0_2_0(has_tenants: bool, rounds: usize) -> World {
     let mut world = World::new(has_tenants);
