@@ -1,7 +1,7 @@
 //! Runs the simulated drill for a range of seeds on several threads, and prints what went wrong.
 
 use clap::Args;
-use ringscrape_simulator::drill::{self, Limit, Mode, Outcome};
+use ringscrape_simulator::drill::{self, Limit, Mode, Outcome, Verdict};
 use std::collections::BTreeMap;
 use std::fmt::Write as _;
 use std::io::Write as _;
@@ -65,7 +65,7 @@ impl Seeds {
                 share
                     .map(|seed| run(seed, self.verbose))
                     .inspect(|outcome| {
-                        if self.verbose || !outcome.has_passed() {
+                        if self.verbose || outcome.verdict() != Verdict::Passed {
                             let _ = write!(std::io::stdout().lock(), "{outcome}");
                         }
                     }),
@@ -91,7 +91,7 @@ impl Seeds {
     fn summary(&self, outcomes: &[Outcome]) -> (String, bool) {
         let (mut text, mut limits) = (String::new(), BTreeMap::<Limit, Vec<u64>>::new());
         for outcome in outcomes {
-            for limit in &outcome.limits {
+            for limit in outcome.limits.keys() {
                 limits.entry(*limit).or_default().push(outcome.seed);
             }
         }
@@ -108,17 +108,29 @@ impl Seeds {
                 text += "too often: ";
             }
             let first = &seeds[..seeds.len().min(3)];
+            let lost = outcomes.iter().filter_map(|one| one.limits.get(&limit));
+            let lost: usize = lost.sum();
             let _ = writeln!(
                 text,
-                "known limit {limit:?}: {} seeds, first {first:?}",
+                "known limit {limit:?}: {} seeds, {lost} lost samples, first {first:?}",
                 seeds.len()
             );
         }
-        let failed = outcomes.iter().filter(|one| !one.has_passed()).count();
+        let count = |verdict| {
+            outcomes
+                .iter()
+                .filter(|one| one.verdict() == verdict)
+                .count()
+        };
+        let (inexact, failed) = (count(Verdict::Inexact), count(Verdict::Failed));
+        if inexact > drill::inexact_runs_max(outcomes.len()) {
+            is_too_often = true;
+            text += "too often: late samples or miscounted slots\n";
+        }
         let records: usize = outcomes.iter().map(|one| one.records).sum();
         let _ = writeln!(
             text,
-            "{} seeds, {records} records, {failed} seeds failed",
+            "{} seeds, {records} records, {inexact} seeds inexact, {failed} seeds failed",
             outcomes.len()
         );
         if outcomes.is_empty() {

@@ -1,6 +1,17 @@
-//! Runs the first seeds of the simulated drill. `cargo xtask test --deep` runs 2,000 others.
+//! Runs the first seeds of the simulated drill. `cargo xtask test --deep` runs others.
 
-use ringscrape_simulator::drill;
+use ringscrape_simulator::drill::{self, Outcome, Verdict};
+
+/// Runs all `seeds`, and then reports each that has broken a rule.
+fn all_pass(run: fn(u64, bool) -> Outcome, seeds: impl IntoIterator<Item = u64>) {
+    let mut report = String::new();
+    for outcome in seeds.into_iter().map(|seed| run(seed, false)) {
+        if outcome.verdict() != Verdict::Passed || outcome.records <= 3_000 {
+            report += &format!("{outcome}  in {} records\n", outcome.records);
+        }
+    }
+    assert!(report.is_empty(), "{report}");
+}
 
 /// Two seeds in which a log moves while a node is away, two in which a node that cannot send is
 /// reloaded, and one with a reload between two questions. In 20674, a node resumes just after a
@@ -129,28 +140,21 @@ const RARE_SHAPED: &[u64] = &[
 
 #[test]
 fn overlapping_faults_break_no_rule() {
-    for seed in (1..=48).chain(RARE.iter().copied()) {
-        let outcome = drill::run(seed, false);
-        assert!(outcome.has_passed(), "{outcome}");
-        assert!(outcome.records > 3_000, "{outcome}");
-    }
+    all_pass(drill::run, (1..=48).chain(RARE.iter().copied()));
 }
 
 #[test]
 fn results_equal_a_plain_computation_from_the_scraped_samples() {
-    for seed in (1..=24).chain(RARE_SHAPED.iter().copied()) {
-        let outcome = drill::run_shaped(seed, false);
-        assert!(outcome.has_passed(), "{outcome}");
-    }
+    all_pass(
+        drill::run_shaped,
+        (1..=24).chain(RARE_SHAPED.iter().copied()),
+    );
 }
 
 #[test]
 fn whatever_got_204_arrives() {
     // In the last one, peers join while a founder without targets is paused.
-    for seed in (1..=24).chain([264036077]) {
-        let outcome = drill::run_pushed(seed, false);
-        assert!(outcome.has_passed(), "{outcome}");
-    }
+    all_pass(drill::run_pushed, (1..=24).chain([264036077]));
 }
 
 const LONG: [u64; 6] = [
@@ -164,10 +168,7 @@ const LONG: [u64; 6] = [
 
 #[test]
 fn long_outages_with_rollouts_break_no_rule() {
-    for seed in LONG {
-        let outcome = drill::run_long(seed, false);
-        assert!(outcome.has_passed(), "{outcome}");
-    }
+    all_pass(drill::run_long, LONG);
 }
 
 const RARE_LONG: &[u64] = &[
@@ -207,10 +208,7 @@ const RARE_LONG: &[u64] = &[
 #[test]
 #[ignore = "takes a minute; runs with --deep"]
 fn rare_long_faults_break_no_rule() {
-    for &seed in RARE_LONG {
-        let outcome = drill::run_long(seed, false);
-        assert!(outcome.has_passed(), "{outcome}");
-    }
+    all_pass(drill::run_long, RARE_LONG.iter().copied());
 }
 
 #[test]

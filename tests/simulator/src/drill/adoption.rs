@@ -1,5 +1,6 @@
 //! Copies, opens and deletes the files of the logs that a node's `Custody` adopts.
 
+use super::books::Contents;
 use super::open_log::{self, OpenLog};
 use super::{Drill, now};
 use crate::network::NodeId;
@@ -40,8 +41,12 @@ impl Drill {
         };
         let mut copy = self.nodes[from].volume.folders[log].copy_to(&self.nodes[to].volume, &id);
         (copy.fences, copy.manifest) = (fences, (*manifest).clone());
+        let contents = Contents {
+            records: copy.records.clone(),
+            pushes: copy.pushes.clone(),
+        };
+        self.books.moving.insert((from, log.clone()), contents);
         (self.nodes[to].volume.folders).insert(Some(id.clone()), copy);
-        self.books.moving.insert((from, log.clone()));
         self.open_adopted(to, &id);
         Reply::Done
     }
@@ -103,14 +108,21 @@ impl Drill {
 
     /// Gives up a log that has moved.
     pub(super) fn discard_log(&mut self, id: NodeId, log: &LogId) -> Reply {
-        self.books.moving.remove(&(id, log.clone()));
         let folders = &mut self.nodes[id].volume.folders;
-        let Some(own) = folders.get_mut(log).filter(|_| log.is_none()) else {
-            folders.remove(log);
-            return Reply::Done;
+        let reply = match folders.get_mut(log).filter(|_| log.is_none()) {
+            Some(own) => {
+                own.records.clear();
+                own.pushes.clear();
+                open_log::mark_sent(own).map_or(Reply::Failed, Reply::Positions)
+            }
+            None => {
+                folders.remove(log);
+                Reply::Done
+            }
         };
-        own.records.clear();
-        own.pushes.clear();
-        open_log::mark_sent(own).map_or(Reply::Failed, Reply::Positions)
+        if !matches!(reply, Reply::Failed) {
+            self.books.moving.remove(&(id, log.clone()));
+        }
+        reply
     }
 }

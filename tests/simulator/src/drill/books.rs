@@ -94,14 +94,20 @@ pub(super) struct Books {
     pub(super) founded_anew_ms: Option<Ms>,
     /// The nodes that have stopped as planned, and when.
     pub(super) stops: Vec<(NodeId, Ms)>,
-    /// Whether a full disk has kept a node from giving up a log that a peer had adopted.
-    pub(super) is_kept_on_full_disk: bool,
     /// The logs that a peer has adopted, and that their nodes have not given up yet.
-    pub(super) moving: BTreeSet<(NodeId, Option<String>)>,
-    /// Whether a node was killed with such a log.
-    pub(super) is_killed_in_move: bool,
-    /// Whether a process has ended with a `runs.json` that a full disk has left out of date.
-    pub(super) has_ended_on_full_disk: bool,
+    pub(super) moving: BTreeMap<(NodeId, Option<String>), Contents>,
+    /// Those that both nodes send, and why.
+    pub(super) sent_twice: Vec<(Limit, Contents)>,
+    /// When a process last ended with a `runs.json` that a full disk had left out of date.
+    pub(super) ended_on_full_disk_ms: Option<Ms>,
+}
+
+/// What a log holds.
+#[derive(Debug)]
+pub(super) struct Contents {
+    pub(super) records: Vec<RecordId>,
+    /// Indexes into [`Books::pushes`].
+    pub(super) pushes: Vec<usize>,
 }
 
 /// What is known about one instance.
@@ -143,6 +149,19 @@ impl Books {
 
     pub(super) fn note_limit(&mut self, target: &Target, limit: Limit, at_ms: Ms) {
         self.accounts[target.instance].limits.push((limit, at_ms));
+    }
+
+    /// Notes that a node keeps the logs which its peers have just adopted.
+    pub(super) fn keep_moving_logs(&mut self, id: NodeId, cause: Limit) {
+        let logs = self.moving.extract_if(.., |(node, _), _| *node == id);
+        self.sent_twice
+            .extend(logs.map(|(_, contents)| (cause, contents)));
+    }
+
+    pub(super) fn samples_of(&self, log: &Contents) -> impl Iterator<Item = Sample> {
+        let (records, pushes) = (log.records.iter(), log.pushes.iter());
+        let scraped = records.flat_map(|id| self.records[*id].all_samples(*id));
+        scraped.chain(pushes.flat_map(|index| self.pushes[*index].samples()))
     }
 
     pub(super) fn destroy(&mut self, records: impl IntoIterator<Item = RecordId>, end: End) {

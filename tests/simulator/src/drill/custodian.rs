@@ -2,6 +2,7 @@
 //! The shards and a working disk answer at once. Messages about targets take less than a step, and
 //! the others longer.
 
+use super::limits::Limit;
 use super::node::{Phase, Process};
 use super::plan::Kind;
 use super::{Drill, Ms, SECOND, now};
@@ -302,7 +303,9 @@ impl Drill {
                 node.not_adopted.push(log);
                 self.check_not_adopted(id);
             }
-            Effect::Note(Note::KeptToo) => self.books.is_kept_on_full_disk |= is_full,
+            Effect::Note(Note::KeptToo) if is_full => {
+                self.books.keep_moving_logs(id, Limit::KeptOnFullDisk);
+            }
             Effect::Abandon(_) | Effect::Note(_) => {}
         }
         None

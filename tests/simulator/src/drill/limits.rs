@@ -90,8 +90,18 @@ impl Limit {
             (Mode::Long, Self::Overtaken) => 0.3,
             (Mode::Long, _) => 0.035,
         };
-        // Three standard deviations allow for chance.
-        let expected = share * runs as f64;
-        (expected + 3.0 * (expected * (1.0 - share)).sqrt()).ceil() as usize
+        runs_with(share, runs)
     }
+}
+
+/// How many of so many runs may be [inexact](super::Verdict::Inexact).
+pub fn inexact_runs_max(runs: usize) -> usize {
+    runs_with(0.005, runs)
+}
+
+/// The most of `runs` in which something happens that has this probability. Three standard
+/// deviations allow for chance.
+fn runs_with(share: f64, runs: usize) -> usize {
+    let expected = share * runs as f64;
+    (expected + 3.0 * (expected * (1.0 - share)).sqrt()).ceil() as usize
 }

@@ -44,9 +44,9 @@ use crate::network::NodeId;
 use crate::random::Random;
 use books::Books;
 use database::Database;
-pub use judge::Outcome;
 use judge::Watch;
-pub use limits::{Limit, Mode};
+pub use judge::{Outcome, Verdict};
+pub use limits::{Limit, Mode, inexact_runs_max};
 use node::Node;
 use plan::{Fault, Kind, NODES};
 use posting::Flight;
@@ -54,6 +54,7 @@ use receiver::Store;
 use ringscrape_cluster::Now;
 use setup::Setup;
 use std::fmt::{self, Write as _};
+use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::atomic::Ordering::Relaxed;
 use targets::World;
 
@@ -122,30 +123,21 @@ pub fn faults_of(seed: u64) -> String {
 
 /// Runs the faults of one seed. With `tells`, the outcome lists all that the nodes did.
 pub fn run(seed: u64, tells: bool) -> Outcome {
-    let mut drill = Drill::new(seed, tells);
-    drill.play_all();
-    drill.judge(seed)
+    Drill::new(seed, tells).finish(seed)
 }
 
 /// The same, with aggregation and downsampling.
 pub fn run_shaped(seed: u64, tells: bool) -> Outcome {
-    let mut drill = Drill::unstarted(seed, tells);
-    drill.setup.entries.truncate(1);
-    drill.setup.shaping = shaping::draw(&mut drill.random, seed.is_multiple_of(2));
-    drill.stores.clear();
-    let database = drill.database.insert(Database::default());
-    database.has_window = drill.setup.entries[0].is_fresh_first;
+    let mut drill = Drill::shaped(seed, tells);
     drill.found();
-    drill.play_all();
-    drill.judge(seed)
+    drill.finish(seed)
 }
 
 /// The same as `run`, with a sender that pushes to each node.
 pub fn run_pushed(seed: u64, tells: bool) -> Outcome {
     let mut drill = Drill::new(seed, tells);
     drill.pushers = vec![pushes::Pusher::NEW; drill.nodes.len()];
-    drill.play_all();
-    drill.judge(seed)
+    drill.finish(seed)
 }
 
 /// The same as `run`, with faults that end on either side of the product's time limits.
@@ -153,8 +145,7 @@ pub fn run_long(seed: u64, tells: bool) -> Outcome {
     let mut drill = Drill::unstarted(seed, tells);
     drill.plan_long();
     drill.found();
-    drill.play_all();
-    drill.judge(seed)
+    drill.finish(seed)
 }
 
 /// The same for a week with 100 replaced nodes and an outage of 48 hours.
@@ -162,14 +153,24 @@ pub fn run_week(seed: u64, tells: bool) -> Outcome {
     let mut drill = Drill::unstarted(seed, tells);
     drill.plan_week();
     drill.found();
-    drill.play_all();
-    drill.judge(seed)
+    drill.finish(seed)
 }
 
 impl Drill {
     fn new(seed: u64, tells: bool) -> Self {
         let mut drill = Self::unstarted(seed, tells);
         drill.found();
+        drill
+    }
+
+    /// An unstarted run with aggregation and downsampling.
+    fn shaped(seed: u64, tells: bool) -> Self {
+        let mut drill = Self::unstarted(seed, tells);
+        drill.setup.entries.truncate(1);
+        drill.setup.shaping = shaping::draw(&mut drill.random, seed.is_multiple_of(2));
+        drill.stores.clear();
+        let database = drill.database.insert(Database::default());
+        database.has_window = drill.setup.entries[0].is_fresh_first;
         drill
     }
 
@@ -213,6 +214,14 @@ impl Drill {
     fn found(&mut self) {
         self.start(0);
         self.nodes[0].state.join_round_over(now(START_MS));
+    }
+
+    /// Plays and judges the run. A panic fails only this seed.
+    fn finish(mut self, seed: u64) -> Outcome {
+        match catch_unwind(AssertUnwindSafe(|| self.play_all())) {
+            Ok(()) => self.judge(seed),
+            Err(_) => self.panicked(seed),
+        }
     }
 
     fn play_all(&mut self) {

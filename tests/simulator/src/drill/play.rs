@@ -1,5 +1,6 @@
 //! Applies the planned faults to the nodes and the targets.
 
+use super::limits::Limit;
 use super::node::{NEW_NAME, Node, Phase};
 use super::plan::{Fault, Kind, RESTARTS};
 use super::{Drill, Ms, SECOND, STEP_MS};
@@ -59,7 +60,7 @@ impl Drill {
         if self.nodes[id].phase != Phase::Off {
             // A paused process has written nothing since it was paused.
             (self.kills).push((id, self.nodes[id].paused_ms.unwrap_or(self.now_ms)));
-            self.books.is_killed_in_move |= self.books.moving.iter().any(|it| it.0 == id);
+            self.books.keep_moving_logs(id, Limit::KilledInMove);
             self.kill(id);
         }
     }

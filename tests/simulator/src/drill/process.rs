@@ -195,8 +195,9 @@ impl Drill {
             for log in std::mem::take(&mut node.logs).into_values() {
                 log.end(&mut self.books, ended_ms);
             }
-            self.books.has_ended_on_full_disk |=
-                self.is_disk_full(id) || self.nodes[id].are_runs_old;
+            if self.is_disk_full(id) || self.nodes[id].are_runs_old {
+                self.books.ended_on_full_disk_ms = Some(self.now_ms);
+            }
             self.note(id, format_args!("has ended"));
         }
     }

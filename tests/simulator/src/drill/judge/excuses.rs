@@ -5,7 +5,7 @@ use super::{AROUND_MS, RETRY_MS, Rule, SICK_MS, Watch};
 use crate::drill::books::Record;
 use crate::drill::limits::Limit;
 use crate::drill::node::{Node, id_of};
-use crate::drill::plan::{Fault, KILLS, Kind, SICKNESSES, SILENCES};
+use crate::drill::plan::{Fault, KILLS, Kind, RESTARTS, SICKNESSES, SILENCES};
 use crate::drill::targets::{AUTOMATIC, Target, job_of};
 use crate::drill::{Drill, Ms, SECOND, now};
 use std::collections::BTreeSet;
@@ -15,6 +15,21 @@ use std::ops::Range;
 const TARGETS_DOWN_MIN: u64 = 4;
 /// The time from having that many until other nodes have sent samples of them.
 const STEP_BACK_MS: Ms = 35 * SECOND;
+
+/// Adds up the sizes of `excuses`, and returns the one with which they reach `size`. The error is
+/// what all together leave unexplained.
+pub(super) fn covering(
+    excuses: impl IntoIterator<Item = (Limit, u64)>,
+    mut size: u64,
+) -> Result<Limit, u64> {
+    for (limit, excused) in excuses {
+        if excused >= size {
+            return Ok(limit);
+        }
+        size -= excused;
+    }
+    Err(size)
+}
 
 impl Drill {
     /// The limit that explains why `rule` is broken for an instance from this time on, if any.
@@ -26,9 +41,7 @@ impl Drill {
     ) -> Option<Limit> {
         use Rule::*;
         let covers = |limit| match limit {
-            Limit::UnclaimedInRollout => {
-                matches!(rule, NoMarker | Uncounted | Overcounted)
-            }
+            Limit::UnclaimedInRollout => rule == NoMarker,
             Limit::BlindWitness => rule == FalseMarker,
             _ => false,
         };
@@ -58,20 +71,44 @@ impl Drill {
             {
                 Some(Limit::NewTargetUnseen)
             }
-            Uncounted
-                if self.blind(instance).count() > 0 && self.faults.iter().any(Fault::relabels) =>
-            {
-                Some(Limit::NewTargetUnseen)
-            }
             _ if self.was_revived(instance) => Some(Limit::RemovedTargetRevived),
-            Uncounted | Overcounted if self.books.has_ended_on_full_disk => {
-                Some(Limit::KillOnFullDisk)
-            }
-            Uncounted | Overcounted if self.has_crash_without_discovery(instance) => {
-                Some(Limit::TakeoverWithoutDiscovery)
-            }
             _ => None,
         })
+    }
+
+    /// The limits that can make an instance's count of missed slots wrong in the way of `rule`,
+    /// each with the number of slots in the time of its cause.
+    pub(super) fn slot_excuses(&self, rule: Rule, instance: usize) -> Vec<(Limit, u64)> {
+        let slots_in = |span_ms: Ms| ((span_ms + AROUND_MS) / self.world.interval_ms + 1) as u64;
+        let during = |fault: &Fault| slots_in(fault.to_ms - fault.from_ms);
+        let during_any = |kinds: &[Kind]| {
+            let faults = self.faults.iter();
+            let faults = faults.filter(|fault| kinds.contains(&fault.kind));
+            faults.map(during).sum()
+        };
+        let while_blind = self.blind(instance).map(during).sum();
+        let mut excuses = Vec::new();
+        let mut noted = self.books.accounts[instance].limits.iter();
+        if noted.any(|(limit, _)| *limit == Limit::UnclaimedInRollout) {
+            excuses.push((Limit::UnclaimedInRollout, during_any(&RESTARTS)));
+        }
+        if rule == Rule::Uncounted && self.faults.iter().any(Fault::relabels) {
+            excuses.push((Limit::NewTargetUnseen, while_blind));
+        }
+        if self.was_revived(instance)
+            && let Some(removed_ms) = self.world.lives[instance].removed_ms
+            && let Some(last) = self.scrapes_of(instance).next_back()
+        {
+            let slots = slots_in(last.logged_ms - removed_ms);
+            excuses.push((Limit::RemovedTargetRevived, slots));
+        }
+        if self.books.ended_on_full_disk_ms.is_some() {
+            excuses.push((Limit::KillOnFullDisk, during_any(&[Kind::FullDisk])));
+        }
+        if self.has_crash_without_discovery(instance) {
+            excuses.push((Limit::TakeoverWithoutDiscovery, while_blind));
+        }
+        excuses
     }
 
     /// Notes the limits that a handed-over target meets when node `id` has not found it, and asks
@@ -175,7 +212,8 @@ impl Drill {
         if let Some(limit) = self.blocked_by(watch).filter(|_| is_unsent) {
             return Some(limit);
         }
-        if is_unsent && self.books.has_ended_on_full_disk {
+        let is_recent = |ended_ms| self.now_ms < ended_ms + RETRY_MS;
+        if is_unsent && self.books.ended_on_full_disk_ms.is_some_and(is_recent) {
             return Some(Limit::KillOnFullDisk);
         }
         // The faults that may have kept the instance from being scraped or sent since `newest_ms`.

@@ -33,6 +33,10 @@ const SICK_MS: Ms = 60 * SECOND;
 const RETRY_MS: Ms = 120 * SECOND;
 /// What was scraped this shortly before the end of a run need not have arrived.
 const DRAIN_MS: Ms = 10 * SECOND;
+/// In a run that is only [`Verdict::Inexact`], no target is late for longer than this,
+const LATE_MS_MAX: Ms = 60 * SECOND;
+/// and none has more miscounted slots than this.
+const MISCOUNTED_SLOTS_MAX: usize = 5;
 
 /// A way in which a run can fail.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -82,6 +86,19 @@ enum Rule {
     PushLost,
     /// A sender is still behind long after the last fault.
     PushesRefused,
+    /// An assertion of the product or of the model has failed.
+    Panicked,
+}
+
+/// How well a run has kept the rules.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Verdict {
+    /// No rule was broken.
+    Passed,
+    /// Samples were a little late, or a few slots were miscounted. A small share of runs may be so.
+    Inexact,
+    /// Any other rule was broken, or one of those by more.
+    Failed,
 }
 
 /// The result of one run.
@@ -91,8 +108,8 @@ pub struct Outcome {
     pub seed: u64,
     /// The number of scrapes, and of records with only staleness markers.
     pub records: usize,
-    /// The known limits of the product that the run has met.
-    pub limits: BTreeSet<Limit>,
+    /// The known limits of the product that the run has met, and the samples that each has cost.
+    pub limits: BTreeMap<Limit, usize>,
     breaches: Breaches,
     faults: Vec<String>,
     story: String,
@@ -105,7 +122,7 @@ type Breaches = BTreeMap<Rule, Vec<(usize, Ms)>>;
 #[derive(Debug, Default)]
 pub(super) struct Watch {
     breaches: Breaches,
-    limits: BTreeSet<Limit>,
+    limits: BTreeMap<Limit, usize>,
     steps: Vec<steps::Step>,
     /// What each store has got, and what the nodes have counted.
     counts: Vec<String>,
@@ -118,8 +135,9 @@ pub(super) struct Watch {
 impl Watch {
     /// Records that a rule is broken for an instance or a node, unless a known limit explains it.
     fn add(&mut self, rule: Rule, spot: (usize, Ms), limit: Option<Limit>) {
+        let is_loss = matches!(rule, Rule::Unsent | Rule::Unwritten | Rule::Refused);
         match limit {
-            Some(limit) => _ = self.limits.insert(limit),
+            Some(limit) => *self.limits.entry(limit).or_default() += usize::from(is_loss),
             None => self.breaches.entry(rule).or_default().push(spot),
         }
     }
@@ -204,6 +222,18 @@ impl Drill {
         }
     }
 
+    /// The outcome of a run that has ended early.
+    pub(super) fn panicked(self, seed: u64) -> Outcome {
+        Outcome {
+            seed,
+            records: self.books.records.len(),
+            limits: BTreeMap::new(),
+            breaches: [(Rule::Panicked, vec![(0, self.now_ms)])].into(),
+            faults: self.faults.iter().map(ToString::to_string).collect(),
+            story: self.story.unwrap_or_default(),
+        }
+    }
+
     /// A line on a record, and on when each store took its first sample.
     fn tell_of(&self, id: RecordId, record: &Record) -> String {
         let fates = self.stores.iter().flat_map(|store| {
@@ -271,9 +301,25 @@ impl Drill {
 }
 
 impl Outcome {
-    /// Whether no rule was broken.
-    pub fn has_passed(&self) -> bool {
-        self.breaches.is_empty()
+    /// How well the run has kept the rules.
+    pub fn verdict(&self) -> Verdict {
+        let is_small = |(rule, spots): (&Rule, &Vec<(usize, Ms)>)| {
+            let mut spots = spots.clone();
+            spots.sort_unstable();
+            let mut targets = spots.chunk_by(|a, b| a.0 == b.0);
+            targets.all(|spots| match rule {
+                Rule::Stale => spots[spots.len() - 1].1 - spots[0].1 < LATE_MS_MAX,
+                Rule::Uncounted | Rule::Overcounted => spots.len() <= MISCOUNTED_SLOTS_MAX,
+                _ => false,
+            })
+        };
+        if self.breaches.is_empty() {
+            Verdict::Passed
+        } else if self.breaches.iter().all(is_small) {
+            Verdict::Inexact
+        } else {
+            Verdict::Failed
+        }
     }
 }
 

@@ -1,6 +1,7 @@
 //! Checks that each sample has reached the receiver, and that the product's counters agree with
 //! what the receiver has.
 
+use super::excuses::covering;
 use super::{CATCH_UP_MS, DRAIN_MS, Rule, Watch};
 use crate::drill::books::{End, Record, RecordId};
 use crate::drill::limits::Limit;
@@ -11,8 +12,8 @@ use crate::drill::{Drill, Ms, SECOND};
 use ringscrape_wal::scrape::STALE_NAN_BITS;
 use std::collections::BTreeMap;
 
-/// The longest that a record may be only in memory while the disk works.
-const UNWRITTEN_MS: Ms = SECOND / 2;
+/// The longest that a record may be only in memory while the disk works, as the manual promises.
+const UNWRITTEN_MS: Ms = 250;
 /// The longest that a cursor may be only in memory.
 const CURSOR_MS: Ms = SECOND + UNWRITTEN_MS;
 
@@ -73,17 +74,13 @@ impl Drill {
             }
             refused += expired + self.check_pushes(store, watch);
             if counted.lost > refused {
-                let limit = match counted.lost <= refused + unsaved {
-                    true => Some(Limit::CursorUnwritten),
-                    false
-                        if self.setup.entries[index].has_urls
-                            && counted.lost <= refused + unsaved + expired / 3 =>
-                    {
-                        Some(Limit::ShareEstimated)
-                    }
-                    false if self.books.is_killed_in_move => Some(Limit::KilledInMove),
-                    false => (self.books.is_kept_on_full_disk).then_some(Limit::KeptOnFullDisk),
-                };
+                let estimated = u64::from(self.setup.entries[index].has_urls) * expired / 3;
+                let excuses = [
+                    (Limit::CursorUnwritten, unsaved),
+                    (Limit::ShareEstimated, estimated),
+                ];
+                let excuses = excuses.into_iter().chain(self.refused_copies(store));
+                let limit = covering(excuses, counted.lost - refused).ok();
                 watch.add(Rule::LossInvented, spot, limit);
             }
             watch.counts.push(format!(
@@ -94,6 +91,18 @@ impl Drill {
                 watch.add(Rule::Misrouted, *spot, None);
             }
         }
+    }
+
+    /// For each log that two nodes have sent, the cause and how many of its samples the store has
+    /// both taken and refused.
+    fn refused_copies(&self, store: &Store) -> impl Iterator<Item = (Limit, u64)> {
+        let is_refused_copy = move |sample: &Sample| {
+            store.refused.contains(sample) && store.value(sample.0, sample.1) == Some(sample.2)
+        };
+        self.books.sent_twice.iter().map(move |(cause, log)| {
+            let copies = self.books.samples_of(log).filter(is_refused_copy);
+            (*cause, copies.count() as u64)
+        })
     }
 
     /// Whether the outage or its node's absence has kept a record for longer than retention allows.

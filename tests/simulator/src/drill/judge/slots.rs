@@ -1,5 +1,6 @@
 //! Checks that the nodes have counted the slots that none of them scraped.
 
+use super::excuses::covering;
 use super::{Rule, Watch};
 use crate::drill::books::{End, Record};
 use crate::drill::limits::Limit;
@@ -84,23 +85,26 @@ impl Drill {
                 true => (Rule::Uncounted, missed + unseen - counted),
                 false => (Rule::Overcounted, counted - missed - doubtful),
             };
-            // Nodes pass on the last scrapes in their logs, and count the slots since those.
-            let spans_stop = self.all_stopped().contains(&at_ms);
-            if off > 0 {
-                let limit = if off <= inexact {
-                    Some(Limit::SlotsAfterCrash)
-                } else if off <= inexact + stopped || rule == Rule::Overcounted && spans_stop {
-                    Some(Limit::AllStopped)
-                } else if rule == Rule::Uncounted
-                    && off <= unseen
-                    && self.blind(instance).count() > 0
-                {
-                    Some(Limit::NewTargetUnseen)
-                } else {
-                    // The count has no times, so anything in the run may explain it.
-                    self.excuse(rule, (instance, START_MS), watch)
-                };
-                watch.add(rule, (instance, at_ms), limit);
+            if off <= 0 {
+                continue;
+            }
+            let mut excuses = vec![
+                (Limit::SlotsAfterCrash, inexact),
+                (Limit::AllStopped, stopped),
+            ];
+            if rule == Rule::Overcounted && self.all_stopped().contains(&at_ms) {
+                // Nodes pass on the last scrapes in their logs, and count the slots since those.
+                let since_ms = self.all_stopped().start - self.faults[0].from_ms;
+                excuses.push((Limit::AllStopped, since_ms / self.world.interval_ms));
+            } else if rule == Rule::Uncounted && self.blind(instance).count() > 0 {
+                excuses.push((Limit::NewTargetUnseen, unseen));
+            }
+            let excuses = excuses.into_iter();
+            let excuses = excuses.map(|(limit, slots)| (limit, slots.unsigned_abs()));
+            let excuses = excuses.chain(self.slot_excuses(rule, instance));
+            match covering(excuses, off.unsigned_abs()) {
+                Ok(limit) => watch.add(rule, (instance, at_ms), Some(limit)),
+                Err(slots) => (0..slots).for_each(|_| watch.add(rule, (instance, at_ms), None)),
             }
         }
     }

@@ -1,13 +1,18 @@
 //! Tests that each rule notices a fault that is put into an otherwise good run.
 
-use super::Rule;
-use crate::drill::books::{End, Record};
+use super::{Outcome, Rule, Verdict};
+use crate::drill::books::{Contents, End, Record};
+use crate::drill::database::Samples;
+use crate::drill::limits::Limit;
+use crate::drill::node::Phase;
 use crate::drill::plan::{self, Kind};
-use crate::drill::{Drill, SECOND, START_MS};
+use crate::drill::pushes::Pusher;
+use crate::drill::receiver::Store;
+use crate::drill::{Drill, SECOND, START_MS, STEP_MS};
 use ringscrape_cluster::fitness::Fault;
 
-/// A finished run in which only this fault occurs, on the last of the first nodes.
-fn played(kind: Kind) -> Drill {
+/// A run in which only this fault will occur, on the last of the first nodes.
+fn planned(kind: Kind) -> Drill {
     let mut drill = Drill::new(1, false);
     drill.faults = vec![plan::Fault {
         kind,
@@ -16,8 +21,31 @@ fn played(kind: Kind) -> Drill {
         to_ms: START_MS + 60 * SECOND,
         detail: 0,
     }];
+    drill
+}
+
+fn played(kind: Kind) -> Drill {
+    let mut drill = planned(kind);
     drill.play_all();
     drill
+}
+
+/// Plays a run until `is_reached` holds.
+fn play_until(drill: &mut Drill, is_reached: impl Fn(&Drill) -> bool) {
+    while !is_reached(drill) {
+        assert!(drill.now_ms < START_MS + 120 * SECOND, "it never holds");
+        drill.now_ms += STEP_MS;
+        drill.step();
+    }
+}
+
+fn judged(drill: Drill) -> Vec<Rule> {
+    drill.judge(1).breaches.into_keys().collect()
+}
+
+/// The rules that the checks during a run have found broken.
+fn watched(drill: &Drill) -> Vec<Rule> {
+    drill.watch.breaches.keys().copied().collect()
 }
 
 fn broken_by(harm: impl FnOnce(&mut Drill, usize)) -> Vec<Rule> {
@@ -25,7 +53,7 @@ fn broken_by(harm: impl FnOnce(&mut Drill, usize)) -> Vec<Rule> {
     let mut records = drill.books.records.iter();
     let late = records.position(|one| one.markers != 0 && one.logged_ms > START_MS + 40 * SECOND);
     harm(&mut drill, late.expect("no series has ended"));
-    drill.judge(1).breaches.into_keys().collect()
+    judged(drill)
 }
 
 #[test]
@@ -69,6 +97,208 @@ fn wrong_counts_are_noticed() {
     assert_eq!(broken, [Rule::Overcounted]);
     let broken = broken_by(|drill, _| drill.books.counters[0].lost += 1);
     assert_eq!(broken, [Rule::LossInvented]);
+}
+
+#[test]
+fn a_missed_slot_that_no_node_has_counted_is_noticed() {
+    let broken = broken_by(|drill, id| {
+        let mut later = drill.books.records[id..].iter_mut();
+        later.find(|one| one.markers == 0).unwrap().samples = 0;
+    });
+    assert_eq!(broken, [Rule::Uncounted]);
+}
+
+#[test]
+fn a_log_that_was_sent_twice_excuses_only_its_refused_samples() {
+    let broken_with = |more: u64| {
+        broken_by(|drill, id| {
+            let samples = Vec::from_iter(drill.books.records[id].all_samples(id));
+            drill.books.counters[0].lost += samples.len() as u64 + more;
+            drill.stores[0].refused.extend(samples);
+            let log = Contents {
+                records: vec![id, id + 1],
+                pushes: Vec::new(),
+            };
+            drill.books.sent_twice.push((Limit::KilledInMove, log));
+        })
+    };
+    assert_eq!(broken_with(0), []);
+    assert_eq!(broken_with(1), [Rule::LossInvented]);
+}
+
+#[test]
+fn a_full_disk_excuses_only_the_slots_of_its_time() {
+    let broken_with = |slots: u64| {
+        let mut drill = played(Kind::FullDisk);
+        drill.books.ended_on_full_disk_ms = Some(START_MS + 50 * SECOND);
+        drill.books.accounts[0].missed += slots;
+        judged(drill)
+    };
+    assert_eq!(broken_with(20), []);
+    assert_eq!(broken_with(40), [Rule::Overcounted]);
+}
+
+#[test]
+fn only_a_little_lateness_and_a_few_miscounted_slots_leave_a_run_inexact() {
+    let verdict = |rule, spots: &[(usize, i64)]| {
+        let outcome = Outcome {
+            seed: 1,
+            records: 0,
+            limits: Default::default(),
+            breaches: [(rule, spots.to_vec())].into(),
+            faults: Vec::new(),
+            story: String::new(),
+        };
+        outcome.verdict()
+    };
+    let minute = 60 * SECOND;
+    assert_eq!(
+        verdict(Rule::Stale, &[(0, 0), (1, minute)]),
+        Verdict::Inexact
+    );
+    assert_eq!(
+        verdict(Rule::Stale, &[(0, 0), (0, minute)]),
+        Verdict::Failed
+    );
+    assert_eq!(verdict(Rule::Uncounted, &[(0, 0); 5]), Verdict::Inexact);
+    assert_eq!(verdict(Rule::Uncounted, &[(0, 0); 6]), Verdict::Failed);
+    assert_eq!(verdict(Rule::Unsent, &[(0, 0)]), Verdict::Failed);
+}
+
+#[test]
+fn a_panic_fails_its_seed() {
+    let mut drill = planned(Kind::ReceiverOne);
+    drill.stores.clear();
+    let outcome = drill.finish(1);
+    assert_eq!(outcome.verdict(), Verdict::Failed);
+    assert!(outcome.breaches.contains_key(&Rule::Panicked));
+}
+
+#[test]
+fn samples_for_another_tenant_or_url_are_noticed() {
+    let mut drill = planned(Kind::ReceiverOne);
+    let mut entry = drill.setup.entries[0];
+    entry.has_tenants = !entry.has_tenants;
+    drill.stores[0] = Store::new(entry);
+    drill.play_all();
+    assert_eq!(judged(drill), [Rule::Misrouted]);
+
+    let mut drill = planned(Kind::ReceiverOne);
+    drill.stores[0].urls.insert(0, usize::MAX);
+    drill.play_all();
+    assert_eq!(judged(drill), [Rule::Misrouted]);
+}
+
+#[test]
+fn a_log_that_stays_beside_an_able_peer_is_noticed() {
+    let broken = broken_by(|drill, _| {
+        drill.nodes[0].adopters = drill.adopters();
+        drill.check_not_adopted(0);
+    });
+    assert_eq!(broken, [Rule::NotAdopted]);
+}
+
+#[test]
+fn too_many_nodes_that_step_back_are_noticed() {
+    let mut drill = planned(Kind::FullDisk);
+    let sick = plan::NODES - 1;
+    play_until(&mut drill, |drill| {
+        drill.nodes[sick].checks.faults().next().is_some()
+    });
+    drill.check_share_given_up();
+    assert_eq!(watched(&drill), []);
+    for healthy in &mut drill.nodes[..sick] {
+        healthy.phase = Phase::Off;
+    }
+    drill.check_share_given_up();
+    assert_eq!(watched(&drill), [Rule::TooManySteps]);
+}
+
+#[test]
+fn targets_that_nobody_has_taken_over_are_noticed() {
+    let mut drill = planned(Kind::Spot);
+    play_until(&mut drill, |drill| drill.now_ms == START_MS + 30 * SECOND);
+    drill.check_shares();
+    assert_eq!(watched(&drill), []);
+    drill.nodes[0].jobs[0].sent.clear();
+    drill.check_shares();
+    assert_eq!(watched(&drill), [Rule::Unshared]);
+}
+
+fn broken_with_pushes_by(harm: impl FnOnce(&mut Drill)) -> Vec<Rule> {
+    let mut drill = planned(Kind::ReceiverOne);
+    drill.pushers = vec![Pusher::NEW; drill.nodes.len()];
+    drill.play_all();
+    harm(&mut drill);
+    judged(drill)
+}
+
+#[test]
+fn a_lost_push_and_a_sender_that_is_shut_out_are_noticed() {
+    assert_eq!(broken_with_pushes_by(|_| ()), []);
+    let broken = broken_with_pushes_by(|drill| {
+        let mut attempts = drill.books.pushes.iter();
+        let first = attempts.find(|one| one.is_acknowledged()).unwrap();
+        drill.stores[0].flip_marker(first.samples().next().unwrap());
+    });
+    assert_eq!(broken, [Rule::PushLost]);
+    let broken = broken_with_pushes_by(|drill| drill.pushers[0].times_ms.end -= 11 * SECOND);
+    assert_eq!(broken, [Rule::PushesRefused]);
+}
+
+/// The keys of an entry that totals the counters, and downsamples the other series to this.
+fn shaping(downsampling_s: u32) -> Vec<String> {
+    let rule = "{match: counter, interval: 4s, by: [job], outputs: [total]}";
+    vec![
+        format!("aggregation: {{drop_input: false, rules: [{rule}]}}"),
+        format!("downsampling_interval: {downsampling_s}s"),
+    ]
+}
+
+/// A finished run without faults.
+fn played_with_shaping(downsampling_s: u32) -> Drill {
+    let mut drill = Drill::shaped(1, false);
+    drill.setup.shaping = shaping(downsampling_s);
+    drill.faults.clear();
+    drill.found();
+    play_until(&mut drill, |drill| drill.now_ms == START_MS + 60 * SECOND);
+    drill
+}
+
+/// The stored samples of one series of a metric.
+fn series_of<'a>(drill: &'a mut Drill, metric: &str) -> &'a mut Samples {
+    let mut all = drill.database.as_mut().unwrap().series.iter_mut();
+    let (_, of_nodes) = all
+        .find(|((_, labels), _)| labels.contains(metric))
+        .unwrap();
+    of_nodes.values_mut().next_back().unwrap()
+}
+
+#[test]
+fn a_wrong_result_and_a_jump_in_a_total_are_noticed() {
+    let broken_with = |rise: f64| {
+        let mut drill = played_with_shaping(0);
+        let total = series_of(&mut drill, "_total");
+        for (_, bits) in total.range_mut(START_MS + 30 * SECOND..) {
+            *bits = (f64::from_bits(*bits) + rise).to_bits();
+        }
+        judged(drill)
+    };
+    assert_eq!(broken_with(0.0), []);
+    assert_eq!(broken_with(1.0), [Rule::WrongResult]);
+    assert_eq!(broken_with(1e6), [Rule::WrongResult, Rule::TotalJumps]);
+}
+
+#[test]
+fn too_few_and_too_many_downsampled_samples_are_noticed() {
+    assert_eq!(judged(played_with_shaping(12)), []);
+    let mut drill = played_with_shaping(12);
+    series_of(&mut drill, "gauge").retain(|at_ms, _| *at_ms < START_MS + 12 * SECOND);
+    assert_eq!(judged(drill), [Rule::Thinned]);
+
+    let mut drill = played_with_shaping(0);
+    drill.setup.shaping = shaping(12);
+    assert_eq!(judged(drill), [Rule::NotThinned]);
 }
 
 #[test]
