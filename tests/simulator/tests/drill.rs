@@ -3,14 +3,14 @@
 use ringscrape_simulator::drill::{self, Outcome, Verdict};
 
 /// Runs all `seeds`, and then reports each that has broken a rule.
-fn all_pass(run: fn(u64, bool) -> Outcome, seeds: impl IntoIterator<Item = u64>) {
-    let mut report = String::new();
-    for outcome in seeds.into_iter().map(|seed| run(seed, false)) {
-        if outcome.verdict() != Verdict::Passed || outcome.records <= 3_000 {
-            report += &format!("{outcome}  in {} records\n", outcome.records);
-        }
-    }
+fn all_pass(run: fn(u64, bool) -> Outcome, seeds: impl IntoIterator<Item = u64>) -> Vec<Outcome> {
+    let outcomes = Vec::from_iter(seeds.into_iter().map(|seed| run(seed, false)));
+    let failed = outcomes
+        .iter()
+        .filter(|one| one.verdict() != Verdict::Passed);
+    let report = String::from_iter(failed.map(Outcome::to_string));
     assert!(report.is_empty(), "{report}");
+    outcomes
 }
 
 /// Two seeds in which a log moves while a node is away, two in which a node that cannot send is
@@ -140,7 +140,9 @@ const RARE_SHAPED: &[u64] = &[
 
 #[test]
 fn overlapping_faults_break_no_rule() {
-    all_pass(drill::run, (1..=48).chain(RARE.iter().copied()));
+    for outcome in all_pass(drill::run, (1..=48).chain(RARE.iter().copied())) {
+        assert!(outcome.records > 3_000, "{outcome}");
+    }
 }
 
 #[test]
