@@ -83,18 +83,17 @@ pub(crate) fn one_crate(root: &Path, name: &str, filters: &[&str], report: &mut 
     if NEED_PROGRAM.contains(&package.as_str()) && build_suites(root, report).is_none() {
         return;
     }
-    // Whoever tests one crate is changing it. Cargo keeps this build beside the usual one.
-    let of_package = format!("--config=profile.{}.package.{package}", checked::PROFILE);
-    let selection = [
-        &format!("--package={package}"),
-        &format!("{of_package}.incremental=true"),
-        &format!("{of_package}.codegen-units=256"),
-    ];
-    let (selection, profile) = match package.as_str() {
-        END_TO_END => (&selection[..1], "end-to-end"),
-        _ => (&selection[..], "unit"),
+    let mut selection = vec![format!("--package={package}"), "--tests".to_owned()];
+    let profile = if package == END_TO_END {
+        "end-to-end"
+    } else {
+        // Whoever tests one crate is changing it. Cargo keeps this build beside the usual one.
+        let of_package = format!("--config=profile.{}.package.{package}", checked::PROFILE);
+        selection.push(format!("{of_package}.incremental=true"));
+        selection.push(format!("{of_package}.codegen-units=256"));
+        "unit"
     };
-    let selection = Vec::from_iter(selection.iter().map(|flag| flag.as_str()));
+    let selection = Vec::from_iter(selection.iter().map(String::as_str));
     let mut settings = Settings::usual(root);
     settings.nextest_flags = filters.iter().map(|&word| word.to_owned()).collect();
     let build = || Programs::build(root, "crate", &selection, run::at_usual_priority);
