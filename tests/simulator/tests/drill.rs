@@ -136,6 +136,7 @@ const RARE_SHAPED: &[u64] = &[
     8602947,   // A last owner returns, gets no targets, and leaves.
     44707541,  // A node is killed just after a total's first result, and returns late.
     44458240,  // A node closes an interval at its start, while a last owner runs without targets.
+    125001018, // Results are late in one tenant, after their fence has opened for the others.
 ];
 
 #[test]
@@ -174,9 +175,9 @@ fn long_outages_with_rollouts_break_no_rule() {
 }
 
 const RARE_LONG: &[u64] = &[
-    321,      // A fence that has opened for the healthy tenants is adopted.
-    323,      // A mark is asked for late, and `fresh_first` has paused records before it.
-    1037,     // A lone node takes over while the majority waits for a slow copy.
+    321,       // A fence that has opened for the healthy tenants is adopted.
+    323,       // A mark is asked for late, and `fresh_first` has paused records before it.
+    1037,      // A lone node takes over while the majority waits for a slow copy.
     1100, // A lone node knows of failing tenants only from its peers, and gets its targets back.
     1142, // A backlog returns after the receiver, and later than retention allows.
     1154, // Retention deletes a tenant's records that wait at a fence.
@@ -205,6 +206,7 @@ const RARE_LONG: &[u64] = &[
     7001587, // A node behind a partition has no request for one failing tenant.
     7002591, // A starved node learns of its death only after 35 s.
     44706982, // A starved node is declared dead again before it is asked what lacks.
+    125001098, // A lone node takes over targets that wait for late ones at their owner.
 ];
 
 #[test]

@@ -154,7 +154,8 @@ impl Fences {
     }
 
     /// The fences and their targets for which a node waits that has its mark at `end`. A target may
-    /// have moved on before it got a record here. Only its present stay concerns no other node.
+    /// have moved on before it got a record here. Only its present stay concerns no other node,
+    /// unless the target is late: then it may outlast a partition in which both have scraped it.
     pub(super) fn awaited(
         &self,
         end: Position,
@@ -167,7 +168,9 @@ impl Fences {
         let pairs = earlier.flat_map(|one| one.targets.iter().map(move |target| (one, *target)));
         pairs.filter(move |(fence, target)| {
             let is_later = |one: &Fence| (fence.from, fence.id) < (one.from, one.id);
-            !(asker.is_here)(*target) || all.iter().any(|one| is_later(one) && one.is_for(*target))
+            fence.entry.is_some()
+                || !(asker.is_here)(*target)
+                || all.iter().any(|one| is_later(one) && one.is_for(*target))
         })
     }
 

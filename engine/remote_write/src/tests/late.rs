@@ -324,6 +324,22 @@ fn a_late_target_does_not_close_a_fence_again_for_another_tenant() {
     assert_eq!(next.run(2, 500, NOTHING), 6 * TARGETS * SERIES);
 }
 
+#[test]
+fn a_target_that_waits_for_a_late_one_lacks_although_it_is_still_scraped_here() {
+    for has_tenants in [false, true] {
+        let mut next = World::new(has_tenants);
+        next.queue.hold(1, &[0, 1, 2], next.log.end());
+        next.queue.let_go(1, &["#1"]);
+        assert_eq!(next.run(2, 500, NOTHING), 2 * OTHERS);
+        let asker = Asker {
+            is_here: &|_| true,
+            ..Asker::FOR_ALL
+        };
+        let lacking = next.queue.lacking(next.log.end(), true, asker);
+        assert_eq!(lacking, Some(vec!["#1"]));
+    }
+}
+
 /// The state in which 0.2.0 has left a queue that has deferred `A_SERIES` for `rounds`.
 fn left_by_0_2_0(has_tenants: bool, rounds: usize) -> World {
     let mut world = World::new(has_tenants);
