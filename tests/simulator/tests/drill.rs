@@ -36,6 +36,7 @@ const RARE: &[u64] = &[
     42012783,  // A restarted node hands over an old scrape whose next slot was its own.
     218985918, // Labels change three times in four seconds, while their nodes leave.
     233528390, // A restarted node that cannot reach its targets finds them minutes later.
+    245318201, // A node is killed just after it has adopted a log, which both then send.
 ];
 
 const RARE_SHAPED: &[u64] = &[
@@ -137,6 +138,7 @@ const RARE_SHAPED: &[u64] = &[
     44707541,  // A node is killed just after a total's first result, and returns late.
     44458240,  // A node closes an interval at its start, while a last owner runs without targets.
     125001018, // Results are late in one tenant, after their fence has opened for the others.
+    245318424, // Two nodes scrape one slot, and only the refused scrape has a series.
 ];
 
 #[test]

@@ -306,6 +306,9 @@ impl Drill {
             Effect::Note(Note::KeptToo) if is_full => {
                 self.books.keep_moving_logs(id, Limit::KeptOnFullDisk);
             }
+            Effect::Note(Note::KeptToo) if !self.kills.is_empty() => {
+                self.books.keep_moving_logs(id, Limit::KilledInMove);
+            }
             Effect::Abandon(_) | Effect::Note(_) => {}
         }
         None

@@ -17,7 +17,7 @@ pub enum Limit {
     CursorUnwritten,
     /// A full disk keeps a node from giving up a log that it has moved, so both nodes send it.
     KeptOnFullDisk,
-    /// A kill just after the adoption does the same.
+    /// A kill of either node just after the adoption does the same.
     KilledInMove,
     /// A node with unsent samples cannot be told from a dead one for over 30 s, or is unknown to
     /// all that run, and the receiver works before it is back. Without an out-of-order window, that

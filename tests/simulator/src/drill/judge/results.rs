@@ -466,7 +466,14 @@ impl Drill {
                         || it[0].samples != it[1].samples
                 });
                 let spot = (target.instance, all[0].timestamp_ms);
-                if kept == 0 && !new.is_empty() {
+                // Of two scrapes of a slot, the receiver may take the one without this series.
+                let slot = |one: &Record| target.slots().number_at(one.timestamp_ms);
+                let has_twin_without = |one: &&Record| {
+                    let mut others = all.iter().filter(|other| other.node != one.node);
+                    others.any(|other| slot(other) == slot(one) && other.samples & bit == 0)
+                };
+                let mut with_series = all.iter().filter(|one| one.samples & bit != 0);
+                if kept == 0 && !new.is_empty() && !with_series.all(has_twin_without) {
                     let is_lost = all.iter().any(|one| one.end.is_some());
                     let is_overtaken = all
                         .iter()
