@@ -139,6 +139,7 @@ const RARE_SHAPED: &[u64] = &[
     44458240,  // A node closes an interval at its start, while a last owner runs without targets.
     125001018, // Results are late in one tenant, after their fence has opened for the others.
     245318424, // Two nodes scrape one slot, and only the refused scrape has a series.
+    245318099, // A peer stops with a full disk between a first scrape and the question for inputs.
 ];
 
 #[test]

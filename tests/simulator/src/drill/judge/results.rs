@@ -174,9 +174,10 @@ impl Drill {
     fn has_lost_past(&self, known_ms: Ms, scrape: &Record) -> bool {
         let pauses = self.faults.iter().filter(|one| one.kind == Kind::Pause);
         let ends = self.kills.iter().chain(&self.books.markers_lost);
-        let mut crashes = (ends.map(|(_, at_ms)| (*at_ms, *at_ms)))
+        let mut crashes = ends
+            .chain(&self.books.inputs_lost)
             // The question for the inputs follows the scrape.
-            .chain((self.books.inputs_lost.iter()).map(|(_, at_ms)| (at_ms - SECOND / 2, *at_ms)))
+            .map(|(_, at_ms)| (at_ms - SECOND / 2, *at_ms))
             .chain(pauses.map(|one| (one.from_ms, one.to_ms)));
         !scrape.continues
             && crashes.any(|(from_ms, to_ms)| {
