@@ -10,7 +10,7 @@ use super::batcher::{Batcher, Unmerged};
 use super::causes::Cause;
 use super::fences::Gate;
 use super::lanes::{Lanes, Record, Section};
-use super::read_point::ReadPoint;
+use super::read_point::{ReadPoint, Rest};
 use super::sender::{Outbox, Sender};
 use super::step::Step;
 use crate::compress::request::Message;
@@ -357,23 +357,27 @@ impl Reader {
         batcher: &mut Batcher,
         sender: &mut Sender,
     ) {
+        let begun = self.begun.iter().chain([&self.read]);
+        let mut rests = Vec::from_iter(begun.filter_map(|point| point.rest()));
         self.begun.retain(|begun| begun.position() >= until);
         self.stopped_ms = None;
         let (samples_max, exemplars) = (sender.size().batch_samples(), batcher.sends_exemplars());
-        for (position, samples) in self.ahead.lose(until, samples_max, exemplars) {
-            // The log counts a loss only from the latest record that was put in a request, so
-            // those that this one has overtaken are counted here.
-            if position < sender.flow().highest_sent() {
-                sender.counters().drop_samples(cause, samples.into());
-            }
+        for (outline, taken) in self.ahead.lose(until, samples_max, exemplars) {
+            rests.push(Rest {
+                target: outline.target.key,
+                position: outline.position,
+                samples: outline.samples.saturating_sub(taken),
+            });
         }
-        if batcher.discard_before(until, sender) {
-            // The log has counted its samples before `until`, and the later ones are read again.
+        if let Some(discarded) = batcher.discard_before(until, sender) {
+            rests.extend(discarded);
+            // Its samples from `until` on are read again.
             self.ahead.clear();
             self.read = ReadPoint::at(until);
         } else if self.read.position() < until {
             self.read = ReadPoint::at(until);
         }
+        sender.lose_rests(rests, until, cause);
     }
 
     /// Where the head goes on.

@@ -10,6 +10,7 @@ use super::fences::Gate;
 use super::fronts::Limit;
 use super::inbox::Inbox;
 use super::lanes::{Lanes, NO_END, Record, Section};
+use super::read_point::ReadPoint;
 use super::reader::{Downstream, Filled, PENDING_MS, Reader};
 use super::sender::{Flow, Outbox, Sender};
 use super::step::Step;
@@ -406,9 +407,14 @@ impl Stream {
     /// Goes on after the records before `until`, which were deleted from the log.
     pub(super) fn lose(&mut self, pipeline: &mut Pipeline, until: Position, cause: Cause) {
         let reader = &mut self.reader;
+        let begun = self.inbox.read.rest();
+        if self.inbox.read.position() < until {
+            self.inbox.read = ReadPoint::at(until);
+        }
         self.batches
             .enter(pipeline, |Pipeline { batcher, sender }| {
                 sender.lose(until, cause);
+                sender.lose_rests(begun, until, cause);
                 if let Some(reader) = reader {
                     reader.lose(until, cause, batcher, sender);
                 }

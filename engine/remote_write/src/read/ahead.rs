@@ -321,14 +321,14 @@ impl ReadAhead {
         }
     }
 
-    /// Removes the records before `until`, and returns the position of each and the number of its
-    /// samples that are in no batch.
+    /// Removes the records before `until`, and returns each with the number of its samples that
+    /// are in batches.
     pub(crate) fn lose(
         &mut self,
         until: Position,
         samples_max: u32,
         exemplars: bool,
-    ) -> Vec<(Position, u32)> {
+    ) -> Vec<(Outline, u32)> {
         if self.since().is_none_or(|since| since >= until) {
             return Vec::new();
         }
@@ -341,9 +341,10 @@ impl ReadAhead {
         for record in rest {
             self.push_record(record, samples_max, exemplars);
         }
-        Vec::from_iter(lost.iter().map(|Record { outline, taken, .. }| {
-            (outline.position, outline.samples.saturating_sub(*taken))
-        }))
+        Vec::from_iter(
+            lost.into_iter()
+                .map(|record| (record.outline, record.taken)),
+        )
     }
 }
 

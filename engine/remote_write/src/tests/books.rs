@@ -41,7 +41,11 @@ fn random_endpoint(rng: &mut Rng) -> Endpoint {
     }
     endpoint.queue.retry_on_http_429 = rng.chance(50);
     endpoint.queue.sample_age_limit_ms = [0, 0, 20_000][rng.below(3) as usize];
-    let tenants = rng.chance(30).then(|| Tenants {
+    with_tenants(endpoint, rng.chance(30))
+}
+
+fn with_tenants(endpoint: Endpoint, has_tenants: bool) -> Endpoint {
+    let tenants = has_tenants.then(|| Tenants {
         label: "team".into(),
         header: "X-Scope-OrgID".into(),
         default: None,
@@ -62,8 +66,12 @@ fn start(
 
 impl World {
     fn new(seed: u64) -> Self {
-        let (mut rng, log) = (Rng(seed), Log::new());
-        let endpoint = random_endpoint(&mut rng);
+        let mut rng = Rng(seed);
+        Self::of(random_endpoint(&mut rng), rng)
+    }
+
+    fn of(endpoint: Endpoint, rng: Rng) -> Self {
+        let log = Log::new();
         Self {
             queue: start(&endpoint, (log.end(), log.end()), log.end(), 0),
             rng,
@@ -118,8 +126,13 @@ impl World {
         }
         let free = self.queue.requests_free(4);
         (self.queue).poll(&mut self.log, now, free, &mut self.in_flight);
+        self.save_parts();
+    }
+
+    fn save_parts(&mut self) {
         if let Some(parts) = self.queue.take_parts() {
             self.parts = parts;
+            self.parts.sort_by(|a, b| a.name.cmp(&b.name));
         }
     }
 
@@ -138,8 +151,8 @@ impl World {
     }
 
     /// Deletes the whole log, and counts the records that were in no request, as a cap does. The
-    /// queue counts its batches. Those two can miss the rest of a record that was begun, and can
-    /// overlap in what was filtered. Returns how much at most, of which `Ledger` takes care.
+    /// queue counts its batches and the records that it has begun. Those two can miss or overlap in
+    /// what was filtered or has just been held. Returns how much at most, which `Ledger` mends.
     fn cut(&mut self) -> (u64, u64) {
         let (low_water, highest_sent) = self.queue.cursor();
         let (mut begun, mut unsent) = (0, 0);
@@ -166,15 +179,17 @@ impl World {
     }
 }
 
+fn target(key: u64, len: usize) -> Scrape {
+    let series = Vec::from_iter((0..len).map(|at| map(&[("__name__", &format!("m{at}"))])));
+    let block = block(&["i".to_owned(), "team".to_owned()], &series, &[]);
+    let team = format!("t{}", key % 3);
+    let labels = [("i", &*key.to_string()), ("team", &team)];
+    scrape(key, &labels, &layout(&[whole(&block)]))
+}
+
 fn targets() -> Vec<Scrape> {
-    let target = |(key, len): (u64, usize)| {
-        let series = Vec::from_iter((0..len).map(|at| map(&[("__name__", &format!("m{at}"))])));
-        let block = block(&["i".to_owned(), "team".to_owned()], &series, &[]);
-        let team = format!("t{}", key % 3);
-        let labels = [("i", &*key.to_string()), ("team", &team)];
-        scrape(key, &labels, &layout(&[whole(&block)]))
-    };
-    (0..).zip([1, 4, 5, 7, 9]).map(target).collect()
+    let sizes = (0..).zip([1, 4, 5, 7, 9]);
+    sizes.map(|(key, len)| target(key, len)).collect()
 }
 
 proptest! {
@@ -210,6 +225,31 @@ proptest! {
         prop_assert_eq!(books.pending, 0);
         let expected = world.logged - missed_max..=world.logged + twice_max;
         prop_assert!(expected.contains(&books.settled()), "{books:?} {expected:?}");
+    }
+}
+
+#[test]
+fn a_cap_counts_the_rest_of_a_record_that_was_begun() {
+    for has_tenants in [false, true] {
+        let mut world = World::of(with_tenants(small(), has_tenants), Rng(1));
+        for _ in 0..2 {
+            world.log.append(Scrape {
+                timestamp_ms: now_of(0).unix_ms,
+                values: vec![1.0; 95],
+                ..target(0, 95)
+            });
+        }
+        for second in 0..5 {
+            let (now, mut requests) = (now_of(second * 1_000), Vec::new());
+            world.queue.poll(&mut world.log, now, 1, &mut requests);
+            for Outgoing { request, .. } in requests {
+                let queue = &mut world.queue;
+                queue.on_result(request.id, &status(503, ""), 1_000, now);
+            }
+        }
+        world.save_parts();
+        assert_eq!(world.cut(), (95, 95), "{has_tenants}");
+        assert_eq!(world.books().lost, 190, "{has_tenants}");
     }
 }
 

@@ -14,7 +14,7 @@ pub use sharing::EqualEndpoints;
 use super::Now;
 use super::batch::Span;
 use super::causes::Cause;
-use super::read_point::ReadPoint;
+use super::read_point::{ReadPoint, Rest};
 use super::rounds::{Rounds, SeriesHashes};
 use super::sender::{Outbox, Sender};
 use crate::compress::request::Stop;
@@ -142,7 +142,7 @@ impl Batcher {
         let was_empty = self.open.is_empty();
         if self.would_hold_up((entry, round), sender, now) {
             self.open.mark_full();
-            return (ReadPoint::within(position, from), 0);
+            return (ReadPoint::within(entry, from), 0);
         }
         self.sharing.follow(&self.endpoint, &scrape.route);
         if let Some(otlp) = otlp {
@@ -156,7 +156,7 @@ impl Batcher {
             let kept = deriver.kept(scrape, &target, from..to);
             if kept > 0 && !fits(self.open.samples() + kept) {
                 self.open.mark_full();
-                return (ReadPoint::within(position, from), 0);
+                return (ReadPoint::within(entry, from), 0);
             }
         }
         if was_empty {
@@ -173,7 +173,7 @@ impl Batcher {
         let piece = Piece::new(entry, from..to, options);
         if !self.choose_body(scrape, &piece, sender, now) {
             self.open.mark_full();
-            return (ReadPoint::within(position, from), 0);
+            return (ReadPoint::within(entry, from), 0);
         }
         let known = self.endpoint.send_metadata.then_some(&self.metadata);
         let counts = self.open.encode(piece, now.monotonic_ms, |request| {
@@ -212,7 +212,7 @@ impl Batcher {
         self.count((scrape, from), (deriver, &target), (counts, 0), sender, now);
         let next = match counts.end >= total {
             true => ReadPoint::at(end),
-            false => ReadPoint::within(position, counts.end),
+            false => ReadPoint::within(entry, counts.end),
         };
         (next, to - from)
     }
@@ -325,11 +325,15 @@ impl Batcher {
     }
 
     /// Discards the open batch if it begins before `until` and its records can be read again.
-    /// Returns whether it did.
-    pub(super) fn discard_before(&mut self, until: Position, sender: &mut Sender) -> bool {
-        let filtered = self.open.discard_before(until);
-        sender.counters().tally.filtered_in_vain += u64::from(filtered.unwrap_or(0));
-        filtered.is_some()
+    /// Returns what it had of them, if it did.
+    pub(super) fn discard_before(
+        &mut self,
+        until: Position,
+        sender: &mut Sender,
+    ) -> Option<Vec<Rest>> {
+        let (rests, filtered) = self.open.discard_before(until)?;
+        sender.counters().tally.filtered_in_vain += u64::from(filtered);
+        Some(rests)
     }
 
     /// Makes every batch due from now on.

@@ -6,6 +6,7 @@ use crate::encode::Counts;
 use crate::encode::replica::Replica;
 use crate::otlp::request::Points;
 use crate::queue::batch::{Payload, RecordSlice, Span};
+use crate::queue::read_point::Rest;
 use crate::queue::sender::{Closed, SizeLimit};
 use ahash::AHashMap;
 use ringscrape_model::otlp::Encoding;
@@ -212,10 +213,16 @@ impl OpenBatch {
     }
 
     /// Discards the batch if it begins before `until` and its records can be read again. Returns
-    /// the number of its filtered values if it did.
-    pub(super) fn discard_before(&mut self, until: Position) -> Option<u32> {
+    /// what it had of them, and the number of its filtered values, if it did.
+    pub(super) fn discard_before(&mut self, until: Position) -> Option<(Vec<Rest>, u32)> {
         let is_lost = self.first().is_some_and(|first| first < until) && !self.is_out_of_log_order;
-        is_lost.then(|| std::mem::take(self).filtered)
+        let lost = is_lost.then(|| std::mem::take(self))?;
+        let rests = lost.slices.iter().map(|slice| Rest {
+            target: slice.target,
+            position: slice.position,
+            samples: slice.samples,
+        });
+        Some((rests.collect(), lost.filtered))
     }
 
     /// Notes values of the latest record that are not for this endpoint.

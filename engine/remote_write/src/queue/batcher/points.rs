@@ -105,7 +105,7 @@ impl Batcher {
         if !fits && size.points > 0 && !self.open.is_empty() {
             self.otlp.keep(record, plan);
             self.open.mark_full();
-            return (ReadPoint::within(position, from), 0);
+            return (ReadPoint::within(entry, from), 0);
         }
         let request = self.open.points_mut(encoding);
         let before = request.samples.len();
@@ -143,6 +143,6 @@ impl Batcher {
             self.open.mark_full();
         }
         self.otlp.keep(record, plan);
-        (ReadPoint::within(position, counts.end), counts.end - from)
+        (ReadPoint::within(entry, counts.end), counts.end - from)
     }
 }

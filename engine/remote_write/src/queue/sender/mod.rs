@@ -39,6 +39,7 @@ pub(super) use suspects::Unsent;
 use super::batch::Span;
 use super::causes::{Cause, Counters};
 use super::rate::Rate;
+use super::read_point::Rest;
 use super::retry::Backoff;
 use super::stats::QueueStats;
 use super::{Now, QueueOptions};
@@ -172,6 +173,22 @@ impl Sender {
                 slices.filter(|slice| slice.position >= until || !window.is_late(slice.target));
             let samples = uncounted.map(|slice| u64::from(slice.samples)).sum();
             self.stats.drop_samples(cause, samples);
+        }
+    }
+
+    /// Counts the `rests` before `until` that the log leaves out. It counts only the records of late
+    /// targets, and those after the latest one that was put in a request, even in part.
+    pub(super) fn lose_rests(
+        &mut self,
+        rests: impl IntoIterator<Item = Rest>,
+        until: Position,
+        cause: Cause,
+    ) {
+        let until = until.min(self.flow.highest_sent());
+        for rest in rests {
+            if rest.position < until && !self.flow.is_late(rest.target) {
+                self.stats.drop_samples(cause, rest.samples.into());
+            }
         }
     }
 
