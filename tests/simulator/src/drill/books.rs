@@ -98,8 +98,8 @@ pub(super) struct Books {
     pub(super) moving: BTreeMap<(NodeId, Option<String>), Contents>,
     /// Those that both nodes send, and why.
     pub(super) sent_twice: Vec<(Limit, Contents)>,
-    /// When a process last ended with a `runs.json` that a full disk had left out of date.
-    pub(super) ended_on_full_disk_ms: Option<Ms>,
+    /// When processes have ended with a `runs.json` that a full disk had left out of date.
+    pub(super) ends_on_full_disk_ms: Vec<Ms>,
 }
 
 /// What a log holds.

@@ -196,7 +196,7 @@ impl Drill {
                 log.end(&mut self.books, ended_ms);
             }
             if self.is_disk_full(id) || self.nodes[id].are_runs_old {
-                self.books.ended_on_full_disk_ms = Some(self.now_ms);
+                self.books.ends_on_full_disk_ms.push(self.now_ms);
             }
             self.note(id, format_args!("has ended"));
         }

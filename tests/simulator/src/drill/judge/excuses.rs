@@ -102,9 +102,10 @@ impl Drill {
             let slots = slots_in(last.logged_ms - removed_ms);
             excuses.push((Limit::RemovedTargetRevived, slots));
         }
-        if self.books.ended_on_full_disk_ms.is_some() {
-            excuses.push((Limit::KillOnFullDisk, during_any(&[Kind::FullDisk])));
-        }
+        // Each next run counts the slots since the last time that the disk has taken.
+        let runs = self.books.ends_on_full_disk_ms.len() as u64;
+        let while_full: u64 = during_any(&[Kind::FullDisk]);
+        excuses.push((Limit::KillOnFullDisk, runs * while_full));
         if self.has_crash_without_discovery(instance) {
             excuses.push((Limit::TakeoverWithoutDiscovery, while_blind));
         }
@@ -212,8 +213,8 @@ impl Drill {
         if let Some(limit) = self.blocked_by(watch).filter(|_| is_unsent) {
             return Some(limit);
         }
-        let is_recent = |ended_ms| self.now_ms < ended_ms + RETRY_MS;
-        if is_unsent && self.books.ended_on_full_disk_ms.is_some_and(is_recent) {
+        let is_recent = |ended_ms: &Ms| self.now_ms < ended_ms + RETRY_MS;
+        if is_unsent && self.books.ends_on_full_disk_ms.iter().any(is_recent) {
             return Some(Limit::KillOnFullDisk);
         }
         // The faults that may have kept the instance from being scraped or sent since `newest_ms`.

@@ -130,7 +130,7 @@ fn a_log_that_was_sent_twice_excuses_only_its_refused_samples() {
 fn a_full_disk_excuses_only_the_slots_of_its_time() {
     let broken_with = |slots: u64| {
         let mut drill = played(Kind::FullDisk);
-        drill.books.ended_on_full_disk_ms = Some(START_MS + 50 * SECOND);
+        drill.books.ends_on_full_disk_ms = vec![START_MS + 50 * SECOND];
         drill.books.accounts[0].missed += slots;
         judged(drill)
     };
