@@ -37,6 +37,8 @@ const RARE: &[u64] = &[
     218985918, // Labels change three times in four seconds, while their nodes leave.
     233528390, // A restarted node that cannot reach its targets finds them minutes later.
     245318201, // A node is killed just after it has adopted a log, which both then send.
+    102495721, // A node crashes again and again while its disk is full.
+    102495372, // A late fence replaces a queue just after a tenant has sent its backlog.
 ];
 
 const RARE_SHAPED: &[u64] = &[

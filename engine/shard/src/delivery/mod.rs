@@ -229,6 +229,9 @@ impl Delivery {
     /// starts at the beginning of the log and gets the records routed to it, or all records with
     /// `start_at: oldest`. The cursor of a removed endpoint is kept for a day.
     fn set_endpoints(&mut self, links: Vec<Link>, log: &mut ShardLog, now: Now) {
+        for outlet in &mut self.outlets {
+            outlet.update_cursor(&self.site, log, now);
+        }
         self.site.endpoint_count = links.len();
         let start = log.begin();
         let identities: Vec<&str> = links

@@ -70,7 +70,8 @@ impl Delivery {
             return false;
         };
         let mut counters = self.final_counters(log, now);
-        let old = self.outlets.remove(index);
+        let mut old = self.outlets.remove(index);
+        old.update_cursor(&self.site, log, now);
         (self.earlier).extend(counters.remove_entry(&old.endpoint.identity));
         self.skipped += old.segments_missing();
         drop((old.live, old.sealed));

@@ -101,6 +101,14 @@ impl Outlet {
         EndpointQueue::can_change(&self.endpoint, to) && !self.feeders().any(is_stuck)
     }
 
+    /// Tells the log exactly what has been sent, before a new queue may start at the cursor. That
+    /// one would count the duplicates of what it does not know of as lost.
+    pub(super) fn update_cursor(&mut self, site: &Site, log: &mut ShardLog, now: Now) {
+        self.live.queue.update_cursor();
+        let identity = &self.endpoint.identity;
+        move_cursor(&mut self.live, identity, site, log.cursors_mut(), now);
+    }
+
     /// Takes the endpoint's settings and previous identities.
     pub(super) fn configure(
         &mut self,

@@ -283,6 +283,13 @@ impl EndpointQueue {
         }
     }
 
+    /// Brings the cursor and the parts up to date, which with tenants lag a little.
+    pub fn update_cursor(&mut self) {
+        if self.has_tenants() {
+            self.checkpoint();
+        }
+    }
+
     /// Works out the cursor and the parts of an endpoint with tenants.
     pub(super) fn checkpoint(&mut self) {
         let (head, before) = (self.dealer.head, self.saved.shared);
