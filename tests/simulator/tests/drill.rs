@@ -215,7 +215,7 @@ const RARE_LONG: &[u64] = &[
 ];
 
 #[test]
-#[ignore = "takes a minute; runs with --deep"]
+#[ignore = "takes minutes; runs with --deep"]
 fn rare_long_faults_break_no_rule() {
     all_pass(drill::run_long, RARE_LONG.iter().copied());
 }
