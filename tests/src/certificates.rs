@@ -67,8 +67,9 @@ impl Authority {
     /// # Panics
     /// If `openssl` or `faketime` fails.
     pub fn issue_expired(&self, file: &str, subject: &str, names: &str) -> Issued {
-        let mut then = Command::new("faketime");
-        then.args(["-f", "-10d", "openssl"]);
+        let mut then = Command::new("env");
+        then.args(crate::clock::shifted_by("-10d").split(' '));
+        then.arg("openssl");
         self.sign(file, subject, names, then)
     }
 

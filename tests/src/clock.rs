@@ -19,6 +19,16 @@ pub fn faketime() -> Option<PathBuf> {
     library
 }
 
+/// The arguments with which `env` runs a program whose clock is shifted, as by `-10d`. The command
+/// `faketime` fails if a killed process with the same pid has left its semaphore behind.
+///
+/// # Panics
+/// If libfaketime is not installed.
+pub fn shifted_by(offset: &str) -> String {
+    let library = faketime().expect("libfaketime is not installed");
+    format!("LD_PRELOAD={} FAKETIME={offset}", library.display())
+}
+
 /// A wall clock whose distance to the true time is in a file.
 #[derive(Debug)]
 pub struct FakeClock {

@@ -1,7 +1,7 @@
 //! Tests every TLS and credential setting by sending over HTTPS to nginx, Prometheus and
 //! VictoriaMetrics.
 
-use ringscrape_tests::{net, wait};
+use ringscrape_tests::{clock, net, wait};
 
 use super::servers::{ANN, Mock, TRUSTING, authority, nginx, run, serve};
 use super::{Setup, folder, read, write};
@@ -20,9 +20,10 @@ fn each_key_of_tls_has_its_effect_and_each_failure_says_what_to_do() {
     ca.issue("ann", "/CN=ann", "DNS:ann");
     ca.issue_expired("old", "/CN=old", "IP:127.0.0.1");
     run(dir, &format!("{SELF_SIGNED} -keyout own.key -out own.pem"));
+    let earlier = clock::shifted_by("-10d");
     run(
         dir,
-        &format!("faketime -f -10d {SELF_SIGNED} -keyout past.key -out past.pem"),
+        &format!("env {earlier} {SELF_SIGNED} -keyout past.key -out past.pem"),
     );
     let servers = [
         ("server", ""),

@@ -1,6 +1,7 @@
 //! Scrapes nginx with certificates, keys and protocols that Go accepts, and with those it refuses.
 
 use super::site::{Site, UP};
+use ringscrape_tests::clock;
 use ringscrape_tests::command::{self, command_in};
 use ringscrape_tests::net::free_address;
 
@@ -48,7 +49,7 @@ impl Cases {
             let config = format!("[req]\ndistinguished_name=dn\n[dn]\nO=o\n[x]\n{extensions}\n");
             self.site.write("req.cnf", &config);
             let mut line = match *options {
-                PAST | FUTURE => format!("faketime -f {options} openssl req"),
+                PAST | FUTURE => format!("env {} openssl req", clock::shifted_by(options)),
                 _ => format!("openssl req {options}"),
             };
             if !options.contains("-newkey") {
