@@ -176,8 +176,8 @@ impl Sender {
         }
     }
 
-    /// Counts the `rests` before `until` that the log leaves out. It counts only the records of late
-    /// targets, and those after the latest one that was put in a request, even in part.
+    /// Counts the `rests` before `until` that the log leaves out. It counts only the records of
+    /// late targets, and those after the latest one that was put in a request, even in part.
     pub(super) fn lose_rests(
         &mut self,
         rests: impl IntoIterator<Item = Rest>,
