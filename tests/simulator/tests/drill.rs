@@ -161,8 +161,9 @@ fn results_equal_a_plain_computation_from_the_scraped_samples() {
 
 #[test]
 fn whatever_got_204_arrives() {
-    // In the last one, peers join while a founder without targets is paused.
-    all_pass(drill::run_pushed, (1..=24).chain([264036077]));
+    // In the last two, peers join while a founder without targets is paused, and a node is killed
+    // just after it has sent the short segments of a crash loop.
+    all_pass(drill::run_pushed, (1..=24).chain([264036077, 157109671]));
 }
 
 const LONG: [u64; 6] = [

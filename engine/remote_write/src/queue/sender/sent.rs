@@ -6,8 +6,8 @@ use crate::queue::retry::{SendResult, is_about_age, is_out_of_order};
 use ringscrape_wal::scrape::Position;
 
 /// The saved cursor may be a second old, or ten after a power cut, so more may have been sent than
-/// it records. The rest of the cursor's log segment, and this many bytes of the next segment, are
-/// therefore treated as possibly sent.
+/// it records. The rest of the cursor's log segment, and this many bytes after it, are therefore
+/// treated as possibly sent.
 const SENT_AFTER_SAVE_BYTES: u32 = 32 << 20;
 
 /// How far the log has been put into requests.
@@ -18,6 +18,7 @@ pub(super) struct Sent {
     highest_at_start: Position,
     /// Records before this position may have been sent before the last restart.
     resend_end: Position,
+    run_start: Position,
 }
 
 impl Sent {
@@ -28,6 +29,7 @@ impl Sent {
             highest,
             highest_at_start: highest,
             resend_end: sent_end.min(run_start).max(highest),
+            run_start,
         }
     }
 
@@ -37,6 +39,13 @@ impl Sent {
     }
 
     pub(super) fn extend_to(&mut self, end: Position) {
+        // Each start begins a segment, so a crash loop leaves many short ones.
+        if self.highest < self.resend_end && self.resend_end.segment < end.segment {
+            let is_begun = self.highest.segment == self.resend_end.segment;
+            let bytes_left =
+                self.resend_end.offset - if is_begun { self.highest.offset } else { 0 };
+            self.resend_end = Position::new(end.segment, bytes_left).min(self.run_start);
+        }
         self.highest = self.highest.max(end);
     }
 
@@ -55,5 +64,35 @@ impl Sent {
         };
         let doubtful = piece.payload.slices.iter().filter(is_doubtful);
         doubtful.map(|slice| slice.samples).sum()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn resend_end_after(ends: &[(u64, u32)]) -> Position {
+        let mut sent = Sent::new(Position::new(5, 100), Position::new(9, 0));
+        for &(segment, offset) in ends {
+            sent.extend_to(Position::new(segment, offset));
+        }
+        sent.resend_end
+    }
+
+    #[test]
+    fn the_doubt_after_a_crash_covers_as_many_bytes_of_short_segments() {
+        assert_eq!(
+            resend_end_after(&[(6, 300), (7, 400), (8, 50)]),
+            Position::new(8, SENT_AFTER_SAVE_BYTES - 700)
+        );
+    }
+
+    #[test]
+    fn the_doubt_after_a_crash_ends_in_a_long_segment_or_where_the_run_began() {
+        assert_eq!(
+            resend_end_after(&[(6, 40 << 20), (7, 400)]),
+            Position::new(6, SENT_AFTER_SAVE_BYTES)
+        );
+        assert_eq!(resend_end_after(&[(9, 8), (10, 8)]), Position::new(9, 0));
     }
 }
