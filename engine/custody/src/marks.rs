@@ -64,7 +64,8 @@ pub(crate) fn is_late(id: u64, now: Now) -> bool {
 #[derive(Debug, Default)]
 pub(crate) struct Marks {
     /// Where the log ended at the latest handovers, oldest first. Only older releases ask for them.
-    recorded: VecDeque<Mark>,
+    /// Each comes with a number above those of the fences that were closed then.
+    recorded: VecDeque<(Mark, u64)>,
     /// The ids of the marks that another node waits for, each with the monotonic time at which it
     /// last asked.
     awaited: BTreeMap<u64, u64>,
@@ -73,11 +74,23 @@ pub(crate) struct Marks {
 }
 
 impl Marks {
-    pub(crate) fn record(&mut self, id: u64, ends: &[Position]) {
+    pub(crate) fn record(&mut self, id: u64, ends: &[Position], fences_below: u64) {
         if self.recorded.len() == RECORDED_MAX {
             self.recorded.pop_front();
         }
-        self.recorded.push_back(Mark::new(id, ends));
+        self.recorded.push_back((Mark::new(id, ends), fences_below));
+    }
+
+    fn recorded(&self, id: u64) -> Option<&(Mark, u64)> {
+        self.recorded.iter().rfind(|(mark, _)| mark.id == id)
+    }
+
+    /// Like [`awaited_below`]. The id of a handover has no time, but this log may have recorded it.
+    pub(crate) fn awaited_below(&self, id: u64) -> u64 {
+        match time_of(id) {
+            Some(_) => awaited_below(id),
+            None => self.recorded(id).map_or(u64::MAX, |(_, below)| *below),
+        }
     }
 
     pub(crate) fn record_run_start(&mut self, now: Now, ends: Vec<Position>) {
@@ -94,7 +107,7 @@ impl Marks {
         fences: impl Iterator<Item = (u64, &'a [Position])>,
     ) -> Mark {
         self.set_awaited(id, true, now);
-        if let Some(recorded) = self.recorded.iter().rfind(|one| one.id == id) {
+        if let Some((recorded, _)) = self.recorded(id) {
             return recorded.clone();
         }
         let later = fences.filter(|(run, _)| time_of(*run) >= time_of(id));

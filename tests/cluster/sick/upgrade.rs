@@ -78,6 +78,33 @@ fn the_storage_of_f3ba5ddf_opens_with_tenants_fences_adopted_and_former_logs() {
     written.into_iter().for_each(|some| bed.wait_arrived(some));
 }
 
+/// Its return changes the keys of all targets a few seconds before it gets its share, so some are
+/// handed to a node that never scrapes them.
+#[test]
+#[ignore = "needs a build of that release"]
+fn a_node_of_0b7c0af_waits_for_the_targets_that_it_gets_through_another_node() {
+    let Some((program, mut bed)) = debian::released("0b7c0af").zip(Bed::new()) else {
+        return;
+    };
+    for name in NAMES {
+        let config = bed.config(json!({"scrape_interval": "8s"}));
+        write_file(bed.file(name, "config.yml"), config);
+    }
+    (1..NAMES.len()).for_each(|index| bed.start(index));
+    node::wait_shared(&bed.nodes[1..], TARGETS);
+    bed.cut(&NAMES[1..]);
+    bed.wait_rounds(1);
+    bed.nodes[0].set_program(Some(program));
+    bed.start(0);
+    node::wait_shared(&bed.nodes, TARGETS);
+    bed.wait_rounds(2);
+    for cut in [&NAMES[2..], &[]] {
+        bed.cut(cut);
+        bed.wait_rounds(1);
+    }
+    bed.wait_all_arrived();
+}
+
 fn stamped_page(number: u64) -> String {
     let now = std::time::UNIX_EPOCH.elapsed().unwrap_or_default();
     format!("x {number} {0}\ny 0 {0}\n", now.as_millis())

@@ -3,7 +3,7 @@
 use super::Custody;
 use super::adoption::Stage;
 use crate::effects::{Reply, ShardQuestion, Ticket};
-use crate::marks::{awaited_below, is_late};
+use crate::marks::is_late;
 use crate::protocol::{LogId, Mark, Notice, Question, Source};
 use ringscrape_cluster::Now;
 use ringscrape_config::Destination;
@@ -103,7 +103,8 @@ impl Custody {
     }
 
     fn answer_lacking(&mut self, ticket: Ticket, id: LogId, marks: Vec<Mark>) -> Ticket {
-        let asked = |mark: &Mark| (mark.positions(), awaited_below(mark.id));
+        let own = &self.logs[&id].marks;
+        let asked = |mark: &Mark| (mark.positions(), own.awaited_below(mark.id));
         let question = ShardQuestion::Lacking(marks.iter().map(asked).collect());
         self.ask_shards(&id.clone(), question, move |this, reply| {
             let now = this.now;

@@ -6,6 +6,7 @@
 use super::{Custody, OWN};
 use crate::catalog::Scrapes;
 use crate::effects::{Effect, Note, Reply, ShardNews, ShardQuestion};
+use crate::marks::{id_at, number_of};
 use crate::protocol::{Passage, handover_id};
 use ringscrape_cluster::Now;
 use ringscrape_cluster::exchange::HANDOVER_BYTES_MAX;
@@ -140,7 +141,10 @@ impl Custody {
         self.end_probation(false);
         self.ask_shards(&OWN, ShardQuestion::End, move |this, reply| {
             if let Reply::Positions(ends) = reply {
-                this.own().marks.record(id, &ends);
+                let now = number_of(id_at(this.now.unix_ms), 0);
+                let log = this.own();
+                let numbers = log.fences.iter().map(|fence| fence.number + 1);
+                log.marks.record(id, &ends, numbers.fold(now, u64::max));
             }
             then(this);
         });

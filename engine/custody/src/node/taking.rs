@@ -122,11 +122,18 @@ impl Custody {
         let scrapes = all.into_iter().map(|(last, ..)| last).collect();
         self.tell_shards(ShardNews::PassedOn(now_ms), scrapes);
         for (owner, scrapes) in by_owner {
+            let to = owner.to_owned();
             let (from, id) = (batch.from.clone(), batch.id);
             let (passage, bytes) = (Passage::Forward { from, id }, encode(&scrapes));
             self.cause(
                 |it| Effect::Deliver(it, owner.into(), passage, bytes),
-                |_, _| {},
+                move |this, reply| {
+                    // Late 0.1.0 takes only direct handovers. It then waits for this node's log,
+                    // which waits for the previous owner's.
+                    if matches!(reply, Reply::Unsupported) {
+                        this.hand_over(&to, scrapes, this.now);
+                    }
+                },
             );
         }
     }
