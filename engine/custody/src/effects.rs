@@ -2,7 +2,7 @@
 
 use crate::catalog::{Lent, Scrapes};
 use crate::fences::{SavedFences, Targets};
-use crate::protocol::{LogId, Mark, MovedLog, Notice, Passage, Progress, Question};
+use crate::protocol::{LogId, Mark, MovedLog, Notice, Outcome, Passage, Progress, Question};
 use ringscrape_cluster::fitness::unclaimed::Owner;
 use ringscrape_config::Destination;
 use ringscrape_remote_write::internal::QueueState;
@@ -21,12 +21,8 @@ pub struct Ticket(pub(crate) u64);
 pub enum Effect {
     /// Ask all shards of a log.
     AskShards(Ticket, LogId, ShardQuestion),
-    /// Open a fence in a log's shards, except for the `lacking` endpoints and tenants.
-    Release {
-        log: LogId,
-        fence: u64,
-        lacking: Arc<[String]>,
-    },
+    /// Open the fence with this number in a log's shards.
+    Release(LogId, u64, Opening),
     /// Tell the node's own shards about the targets of these last scrapes.
     TellShards(ShardNews, Scrapes),
     /// Send encoded last scrapes to a node, for its `Custody::take_over`. `Done` or `Undelivered`.
@@ -68,6 +64,36 @@ pub enum Effect {
     Finished(Ticket, Reply),
     /// Tell the operator.
     Note(Note),
+}
+
+/// How far a fence opens.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum Opening {
+    /// For all, and for good.
+    Whole,
+    /// For all, but the shards remember it, so that it can close again.
+    OnTrial,
+    /// For all but these endpoints and tenants.
+    AllBut(Arc<[String]>),
+}
+
+impl Opening {
+    pub(crate) fn all_but(lacking: &[String]) -> Self {
+        match lacking {
+            [] => Self::Whole,
+            _ => Self::AllBut(lacking.into()),
+        }
+    }
+
+    /// The list that the shards take. They forget a fence only if it is empty, so a trial has an
+    /// entry that names no endpoint.
+    pub fn lacking(&self) -> Arc<[String]> {
+        match self {
+            Self::Whole => Arc::default(),
+            Self::OnTrial => ["\0on trial".to_owned()].into(),
+            Self::AllBut(lacking) => lacking.clone(),
+        }
+    }
 }
 
 /// What has become of some targets.
@@ -154,7 +180,7 @@ pub enum Reply {
     Progress(BTreeMap<String, Progress>),
     /// The adopted log is not on the node: it has been sent, or it has moved on.
     Sent,
-    PutOff(Vec<String>),
+    PutOff(Vec<Outcome>),
     MovedLogs(Vec<MovedLog>),
     Destinations(Vec<Destination>),
     /// With the times at which they were heard, oldest first.

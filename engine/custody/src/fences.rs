@@ -55,16 +55,11 @@ pub(crate) struct Fence {
     pub(crate) mark: Option<Mark>,
     /// When this run has got that mark, on the wall clock.
     pub(crate) marked_ms: Option<i64>,
-    /// Whether the holder has crashed or may have, and has not answered since.
-    pub(crate) is_after_crash: bool,
-    /// Whether the holder has stopped with the log on its disk, and not answered since.
-    pub(crate) is_expected_back: bool,
-    /// Whether nothing shows that the holder has had the targets. Their handover ends such a fence.
-    pub(crate) is_guess: bool,
+    pub(crate) holder: Holder,
+    pub(crate) basis: Basis,
+    pub(crate) stage: Stage,
     /// Whether it has opened for some tenants while others failed and the holder was silent.
     pub(crate) goes_by_tenant: bool,
-    /// Set once it has opened, in whole or in part, because the holder is silent.
-    pub(crate) opened: Option<Opened>,
     /// Since when the holder has not answered, on the wall clock.
     pub(crate) unanswered_since_ms: Option<i64>,
     /// This time and the following ones are monotonic.
@@ -76,15 +71,73 @@ pub(crate) struct Fence {
     pub(crate) unaware_until_ms: u64,
 }
 
-/// How far a fence has opened for a silent holder. The lists have endpoints and tenants.
+/// What has become of a fence's holder since its last answer.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Holder {
+    /// Nothing, as far as is known.
+    Running,
+    /// It has stopped with the log on its disk, and is expected back.
+    Stopped,
+    /// It has crashed, or may have.
+    Crashed {
+        /// Whether it has also announced such a stop.
+        is_expected_back: bool,
+    },
+}
+
+impl Holder {
+    fn new(has_crashed: bool, is_expected_back: bool) -> Self {
+        match (has_crashed, is_expected_back) {
+            (true, _) => Self::Crashed { is_expected_back },
+            (false, true) => Self::Stopped,
+            (false, false) => Self::Running,
+        }
+    }
+
+    pub(crate) fn has_crashed(self) -> bool {
+        matches!(self, Self::Crashed { .. })
+    }
+
+    pub(crate) fn is_expected_back(self) -> bool {
+        matches!(
+            self,
+            Self::Stopped
+                | Self::Crashed {
+                    is_expected_back: true
+                }
+        )
+    }
+
+    pub(crate) fn crash(&mut self) {
+        *self = Self::new(true, self.is_expected_back());
+    }
+}
+
+/// Why a fence waits for its log.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Basis {
+    /// The holder has had the targets, or a node that had them may have waited for it.
+    Known,
+    /// Nothing shows that. The targets' handover ends such a fence.
+    Guess,
+}
+
+/// How far a fence has opened because its holder is silent.
 #[derive(Debug)]
-pub(crate) struct Opened {
-    /// Those for which it has always stayed closed.
-    pub(crate) closed: Arc<BTreeSet<String>>,
-    /// Those to which this node could not send at the latest look.
-    pub(crate) failing: Arc<BTreeSet<String>>,
-    /// Until this monotonic time it is kept, even if nothing fails.
-    pub(crate) trial_until_ms: u64,
+pub(crate) enum Stage {
+    /// Not at all. Only the holder's answers open it.
+    Closed,
+    /// For all to which this node can send. The sets have endpoints and tenants.
+    Opened {
+        /// Those for which it has always stayed closed.
+        closed: Arc<BTreeSet<String>>,
+        /// Those to which this node could not send at the latest look.
+        failing: Arc<BTreeSet<String>>,
+        /// If nothing fails any more, it is on trial until then.
+        trial_until_ms: u64,
+    },
+    /// It holds nothing back, and is kept until this monotonic time in case requests fail.
+    OnTrial { until_ms: u64 },
 }
 
 impl Fence {
@@ -103,11 +156,10 @@ impl Fence {
             id,
             mark: None,
             marked_ms: None,
-            is_after_crash: false,
-            is_expected_back: false,
-            is_guess: false,
+            holder: Holder::Running,
+            basis: Basis::Known,
+            stage: Stage::Closed,
             goes_by_tenant: false,
-            opened: None,
             unanswered_since_ms: None,
             closed_ms: now.monotonic_ms,
             answered_ms: now.monotonic_ms,
@@ -119,16 +171,24 @@ impl Fence {
     /// Treats the holder as having crashed this long ago, until it answers.
     pub(crate) fn set_unheard_for(&mut self, ago_ms: u64, now: Now) {
         let left_ms = PATIENCE_MS.saturating_sub(ago_ms).max(ANSWER_MS);
-        (self.is_after_crash, self.patient_until_ms) = (true, now.monotonic_ms + left_ms);
+        self.holder.crash();
+        self.patient_until_ms = now.monotonic_ms + left_ms;
     }
 
     pub(crate) fn allow_for_start(&mut self, now: Now) {
         self.patient_until_ms = (self.patient_until_ms).max(now.monotonic_ms + START_MS);
     }
 
-    /// Whether it holds nothing back, and is kept only in case requests fail.
+    pub(crate) fn is_closed(&self) -> bool {
+        matches!(self.stage, Stage::Closed)
+    }
+
     pub(crate) fn is_on_trial(&self) -> bool {
-        (self.opened.as_ref()).is_some_and(|one| one.failing.is_empty())
+        matches!(self.stage, Stage::OnTrial { .. })
+    }
+
+    pub(crate) fn is_guess(&self) -> bool {
+        self.basis == Basis::Guess
     }
 
     pub(crate) fn is_for_all(&self) -> bool {
@@ -155,7 +215,7 @@ impl Fence {
     pub(crate) fn note_answer(&mut self, at_ms: u64) {
         (self.answered_ms, self.unanswered_since_ms) = (at_ms, None);
         self.patient_until_ms = at_ms + PATIENCE_MS;
-        (self.is_after_crash, self.is_expected_back) = (false, false);
+        self.holder = Holder::Running;
     }
 
     /// Whether it matters what became of a log at `at_ms`. A later fence is for the log of the
@@ -164,7 +224,9 @@ impl Fence {
         self.source_since_ms < at_ms
             && match notice {
                 Notice::Left { node } => *node == self.source.node,
-                Notice::Stays { node } => *node == self.source.node && !self.is_expected_back,
+                Notice::Stays { node } => {
+                    *node == self.source.node && !self.holder.is_expected_back()
+                }
                 Notice::Moved { from, .. } => *from == self.source,
             }
     }
@@ -174,12 +236,13 @@ impl Fence {
         match notice {
             _ if !self.is_changed_by(notice, at_ms) => {}
             Notice::Left { .. } => return true,
-            Notice::Stays { .. } => self.is_expected_back = true,
+            Notice::Stays { .. } => self.holder = Holder::new(self.holder.has_crashed(), true),
             Notice::Moved { to, .. } => {
                 // A mark from after the move is a position in the log of the node's next run.
                 self.mark.take_if(|_| self.marked_ms > Some(at_ms));
                 (self.source, self.source_since_ms) = (to.clone(), at_ms.min(now.unix_ms));
-                (self.answered_ms, self.is_expected_back) = (now.monotonic_ms, false);
+                self.holder = Holder::new(self.holder.has_crashed(), false);
+                self.answered_ms = now.monotonic_ms;
                 self.unanswered_since_ms = None;
             }
         }
@@ -227,6 +290,10 @@ impl SavedFences {
     /// Whether the log has no fence.
     pub fn is_empty(&self) -> bool {
         self.0.values().all(Vec::is_empty)
+    }
+
+    pub(crate) fn has(&self, id: u64) -> bool {
+        self.0.values().flatten().any(|saved| saved.id == id)
     }
 
     pub(crate) fn with_foundings(mut self, places: &[Place]) -> Self {
@@ -293,7 +360,7 @@ impl SavedFences {
                 mark: fence.mark.clone(),
                 parts: targets.iter().zip(&**from).map(part).collect(),
                 log: fence.source.log.clone(),
-                is_after_crash: fence.is_after_crash,
+                is_after_crash: fence.holder.has_crashed(),
                 since_ms: Some(fence.source_since_ms),
                 goes_by_tenant: fence.goes_by_tenant,
                 is_undated: fence.number < number_of(id_at(1), 0),

@@ -102,6 +102,37 @@ pub struct Progress {
     pub(crate) fence_ms: Option<u64>,
 }
 
+/// How the requests of some log have lately ended.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[serde(from = "String", into = "String")]
+pub enum Outcome {
+    /// The endpoint with this identity has taken samples of some tenant.
+    Taken(String),
+    /// This endpoint or tenant gets 429 or 5xx.
+    PutOff(String),
+}
+
+/// Precedes the identity of `Outcome::Taken` in a message.
+const TAKEN: &str = "\0takes ";
+
+impl From<String> for Outcome {
+    fn from(entry: String) -> Self {
+        match entry.strip_prefix(TAKEN) {
+            Some(identity) => Self::Taken(identity.to_owned()),
+            None => Self::PutOff(entry),
+        }
+    }
+}
+
+impl From<Outcome> for String {
+    fn from(outcome: Outcome) -> Self {
+        match outcome {
+            Outcome::Taken(identity) => [TAKEN, &identity].concat(),
+            Outcome::PutOff(entry) => entry,
+        }
+    }
+}
+
 /// A message to another node. Each variant names the [`Reply`](crate::Reply) that it gets.
 #[derive(Debug, Clone, PartialEq)]
 pub enum Question {

@@ -2,6 +2,8 @@
 
 use super::Custody;
 use super::adoption::Stage;
+use super::asking::AfterInherit;
+use super::pending::Pending;
 use crate::effects::{Reply, ShardQuestion, Ticket};
 use crate::marks::is_late;
 use crate::protocol::{LogId, Mark, Notice, Question, Source};
@@ -21,16 +23,29 @@ impl Custody {
                 reply
             }
             Question::Marks(log, _) if self.logs[&log].gates_for_all > 0 => Reply::Failed,
-            Question::Marks(log, ids) => return self.answer_marks(ticket, log, ids),
-            Question::Lacking(log, marks) => return self.answer_lacking(ticket, log, marks),
-            Question::Progress(log) => return self.answer_progress(ticket, log),
+            Question::Marks(log, ids) => {
+                let pending = Pending::AnswerMarks(ticket, log.clone(), ids);
+                self.ask_shards(&log, ShardQuestion::End, pending);
+                return ticket;
+            }
+            Question::Lacking(log, marks) => {
+                let own = &self.logs[&log].marks;
+                let asked = |mark: &Mark| (mark.positions(), own.awaited_below(mark.id));
+                let question = ShardQuestion::Lacking(marks.iter().map(asked).collect());
+                self.ask_shards(
+                    &log,
+                    question,
+                    Pending::AnswerLacking(ticket, log.clone(), marks),
+                );
+                return ticket;
+            }
+            Question::Progress(log) => {
+                let pending = Pending::AnswerProgress(ticket, log.clone());
+                self.ask_shards(&log, ShardQuestion::Behind(i64::MIN), pending);
+                return ticket;
+            }
             Question::MovedLogs => {
-                self.inherit_notices(move |this| {
-                    this.finish(
-                        ticket,
-                        Reply::MovedLogs(this.whereabouts.given_by(&this.me)),
-                    );
-                });
+                self.inherit_notices(AfterInherit::AnswerMoves(ticket));
                 return ticket;
             }
             Question::PutOff => {
@@ -80,45 +95,48 @@ impl Custody {
         }
     }
 
-    fn answer_marks(&mut self, ticket: Ticket, id: LogId, fences: Vec<u64>) -> Ticket {
-        self.ask_shards(&id.clone(), ShardQuestion::End, move |this, reply| {
-            let now = this.now;
-            let reply = match (this.logs.get_mut(&id), reply) {
-                (Some(log), Reply::Positions(ends)) => {
-                    let open = |asker| {
-                        let is_late = is_late(asker, now);
-                        let own = log.fences.iter().filter(|one| one.is_for_all() || is_late);
-                        let starts = own.filter_map(|one| Some((one.id, one.from.as_deref()?)));
-                        // A founding may yet get a fence for the asker.
-                        let foundings = log.foundings.unsent().iter().map(|it| (it.0, &*it.1));
-                        log.marks.open((asker, now), &ends, starts.chain(foundings))
-                    };
-                    Reply::Marks(fences.into_iter().map(open).collect())
-                }
-                _ => Reply::Failed,
-            };
-            this.finish(ticket, reply);
-        });
-        ticket
+    pub(super) fn finish_marks(
+        &mut self,
+        ticket: Ticket,
+        id: &LogId,
+        fences: Vec<u64>,
+        reply: Reply,
+    ) {
+        let now = self.now;
+        let reply = match (self.logs.get_mut(id), reply) {
+            (Some(log), Reply::Positions(ends)) => {
+                let open = |asker| {
+                    let is_late = is_late(asker, now);
+                    let own = log.fences.iter().filter(|one| one.is_for_all() || is_late);
+                    let starts = own.filter_map(|one| Some((one.id, one.from.as_deref()?)));
+                    // A founding may yet get a fence for the asker.
+                    let foundings = log.foundings.unsent().iter().map(|it| (it.0, &*it.1));
+                    log.marks.open((asker, now), &ends, starts.chain(foundings))
+                };
+                Reply::Marks(fences.into_iter().map(open).collect())
+            }
+            _ => Reply::Failed,
+        };
+        self.finish(ticket, reply);
     }
 
-    fn answer_lacking(&mut self, ticket: Ticket, id: LogId, marks: Vec<Mark>) -> Ticket {
-        let own = &self.logs[&id].marks;
-        let asked = |mark: &Mark| (mark.positions(), own.awaited_below(mark.id));
-        let question = ShardQuestion::Lacking(marks.iter().map(asked).collect());
-        self.ask_shards(&id.clone(), question, move |this, reply| {
-            let now = this.now;
-            let (Some(log), Reply::ShardsLack(shards)) = (this.logs.get_mut(&id), reply) else {
-                return this.finish(ticket, Reply::Failed);
-            };
-            let of_mark = |(index, mark): (usize, &Mark)| {
-                let lacking = BTreeSet::from_iter(shards.iter().flat_map(|shard| &shard[index]));
-                log.marks.set_awaited(mark.id, !lacking.is_empty(), now);
-                lacking.into_iter().cloned().collect()
-            };
-            let lacking = marks.iter().enumerate().map(of_mark).collect();
-            this.finish(ticket, Reply::Lacking(lacking));
-        });
-        ticket
+    pub(super) fn finish_lacking(
+        &mut self,
+        ticket: Ticket,
+        id: &LogId,
+        marks: &[Mark],
+        reply: Reply,
+    ) {
+        let now = self.now;
+        let (Some(log), Reply::ShardsLack(shards)) = (self.logs.get_mut(id), reply) else {
+            return self.finish(ticket, Reply::Failed);
+        };
+        let of_mark = |(index, mark): (usize, &Mark)| {
+            let lacking = BTreeSet::from_iter(shards.iter().flat_map(|shard| &shard[index]));
+            log.marks.set_awaited(mark.id, !lacking.is_empty(), now);
+            lacking.into_iter().cloned().collect()
+        };
+        let lacking = marks.iter().enumerate().map(of_mark).collect();
+        self.finish(ticket, Reply::Lacking(lacking));
     }
 }

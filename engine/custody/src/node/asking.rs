@@ -3,18 +3,18 @@
 //! A silent holder is waited for `PATIENCE_MS` after a crash, and otherwise for `SILENCE_MS_MAX`.
 //! After that it is waited for while this node cannot send either, since that delays nothing.
 
-use super::put_off::TAKES_OTHERS;
+use super::pending::{MembersFor, Pending};
 use super::stalls::{self, REVIEW_MS, Stall, Stalls};
+use super::unannounced::LogsFor;
 use super::{Custody, Log, OWN, Pair};
-use crate::effects::{Effect, Member, Note, Reply, ShardQuestion, ShardState};
+use crate::effects::{Effect, Member, Note, Opening, Reply, ShardQuestion, ShardState, Ticket};
 use crate::fences::{Fence, GONE_MS, PATIENCE_MS};
 use crate::marks::is_late;
 use crate::protocol::{LogId, Mark, Notice, Question, Source, split_lacking};
 use crate::receivers::{self, USUAL_LAG_MS};
 use ringscrape_cluster::Now;
 use ringscrape_config::{Destination, Endpoint};
-use std::collections::BTreeSet;
-use std::sync::Arc;
+use std::collections::{BTreeMap, BTreeSet};
 
 /// About the time that a machine needs to restart.
 pub(super) const SILENCE_MS_MAX: u64 = 5 * 60_000;
@@ -71,7 +71,55 @@ type Lacking = Vec<(Mark, Vec<String>)>;
 
 /// The notices that one node has heard, with their times.
 type Heard = Vec<(i64, Notice)>;
-type Gathered = Box<dyn FnOnce(&mut Custody, Vec<Heard>) + Send>;
+
+/// The question that a round has come to, with what the earlier ones have found.
+#[derive(Debug)]
+pub(super) enum Round {
+    /// For the fences with these numbers.
+    Marks(Vec<u64>),
+    Lacking(Vec<Mark>),
+    /// `None` if the node does not have the log, or is too old to tell.
+    Moves(Option<Lacking>),
+    Destinations(Lacking),
+    Progress,
+}
+
+/// Fences whose holder has been silent for long enough.
+#[derive(Debug)]
+pub(super) struct Silent {
+    log: LogId,
+    holder: String,
+    numbers: BTreeSet<u64>,
+    goes_by_tenant: bool,
+    /// The endpoints and tenants for which they stay closed in any case.
+    kept: Vec<String>,
+    /// Samples from before this time are a backlog.
+    before_ms: i64,
+}
+
+/// Asks some peers for their notices, one after another.
+#[derive(Debug)]
+pub(super) struct NoticeSearch {
+    peers_left: Vec<String>,
+    answers: Vec<Heard>,
+    members: Option<Vec<Member>>,
+    then: NoticesFor,
+}
+
+/// What the notices of peers are needed for.
+#[derive(Debug)]
+pub(super) enum NoticesFor {
+    CatchUp,
+    Inherit(AfterInherit),
+}
+
+/// What follows once the node knows where logs have moved before its run.
+#[derive(Debug)]
+pub(super) enum AfterInherit {
+    Nothing,
+    AnswerMoves(Ticket),
+    List(LogsFor),
+}
 
 impl Custody {
     pub(super) fn inquire_soon(&mut self, log: &LogId, source: Source) {
@@ -111,7 +159,7 @@ impl Custody {
                 if (inquiry.due_ms()).is_some_and(|at_ms| at_ms <= self.now.monotonic_ms) {
                     (inquiry.is_running, inquiry.due_ms) = (true, u64::MAX);
                     let answers = |one: &Fence| {
-                        !one.is_after_crash
+                        !one.holder.has_crashed()
                             && one.silent_ms(self.now) < PATIENCE_MS
                             && one.source == *source
                     };
@@ -141,38 +189,59 @@ impl Custody {
         (self.fences(&pair.log)).filter(|one| one.source == pair.source)
     }
 
-    pub(super) fn ask(
-        &mut self,
-        pair: Pair,
-        question: Question,
-        then: impl FnOnce(&mut Self, Pair, Reply) + Send + 'static,
-    ) {
+    fn ask(&mut self, pair: Pair, question: Question, round: Round) {
         let node = pair.source.node.clone();
         let effect = |ticket| Effect::AskPeer(ticket, node, question);
-        self.cause(effect, |this, reply| match reply {
-            Reply::Failed => {
-                let now_ms = this.now.unix_ms;
-                for fence in this.fences_of(&pair) {
-                    fence.unanswered_since_ms.get_or_insert(now_ms);
-                }
-                this.release_working(&pair.log, |it| *it == pair.source);
-                this.conclude(pair);
+        self.cause(effect, Pending::Round(pair, round));
+    }
+
+    pub(super) fn on_round(&mut self, pair: Pair, round: Round, reply: Reply) {
+        let now_ms = self.now.unix_ms;
+        if matches!(reply, Reply::Failed) {
+            for fence in self.fences_of(&pair) {
+                fence.unanswered_since_ms.get_or_insert(now_ms);
             }
-            reply => {
-                if let Some((node, _)) = this.deaths_ms.remove_entry(&pair.source.node) {
-                    // It is not asked what lacks for a while, and may be declared dead again.
-                    let until_ms = this.now.monotonic_ms + PATIENCE_MS;
-                    let all = this.logs.values_mut().flat_map(|log| &mut log.fences);
-                    for fence in all.filter(|one| one.source.node == node && one.opened.is_none()) {
-                        let until_ms = until_ms.min(fence.answered_ms + stalls::STALLED_MS_MAX);
-                        fence.patient_until_ms = fence.patient_until_ms.max(until_ms);
-                    }
-                    (this.unaware_ms).insert(node, this.now.monotonic_ms);
+            self.release_working(&pair.log, |it| *it == pair.source);
+            return self.conclude(pair);
+        }
+        self.note_heard(&pair.source.node);
+        match (round, reply) {
+            (Round::Marks(numbers), Reply::Marks(marks)) => {
+                for fence in self
+                    .fences_of(&pair)
+                    .filter(|it| numbers.contains(&it.number))
+                {
+                    fence.mark = marks.iter().find(|mark| mark.id == fence.id).cloned();
+                    fence.marked_ms = Some(now_ms);
                 }
-                this.minority.unheard.remove(&pair.source.node);
-                then(this, pair, reply)
+                self.ask_lacking(pair);
             }
-        });
+            (Round::Lacking(marks), Reply::Lacking(all)) => {
+                self.ask_moves(pair, Some(marks.into_iter().zip(all).collect()));
+            }
+            (Round::Marks(_) | Round::Lacking(_), _) => self.ask_moves(pair, None),
+            (Round::Moves(lacking), reply) => self.on_moves(pair, lacking, reply),
+            (Round::Destinations(lacking), Reply::Destinations(theirs)) => {
+                self.take_answer(pair, lacking, &theirs);
+            }
+            (Round::Destinations(lacking), _) => self.take_answer(pair, lacking, &[]),
+            (Round::Progress, Reply::Progress(all)) => self.review(pair, all),
+            (Round::Progress, _) => self.review(pair, BTreeMap::new()),
+        }
+    }
+
+    fn note_heard(&mut self, node: &str) {
+        if let Some((node, _)) = self.deaths_ms.remove_entry(node) {
+            // It is not asked what lacks for a while, and may be declared dead again.
+            let until_ms = self.now.monotonic_ms + PATIENCE_MS;
+            let all = self.logs.values_mut().flat_map(|log| &mut log.fences);
+            for fence in all.filter(|one| one.source.node == node && one.is_closed()) {
+                let until_ms = until_ms.min(fence.answered_ms + stalls::STALLED_MS_MAX);
+                fence.patient_until_ms = fence.patient_until_ms.max(until_ms);
+            }
+            self.unaware_ms.insert(node, self.now.monotonic_ms);
+        }
+        self.minority.unheard.remove(node);
     }
 
     fn ask_marks(&mut self, pair: Pair) {
@@ -182,20 +251,7 @@ impl Custody {
             return self.ask_lacking(pair);
         }
         let question = Question::Marks(pair.source.log.clone(), ids);
-        self.ask(pair, question, move |this, pair, reply| {
-            let Reply::Marks(marks) = reply else {
-                return this.ask_moves(pair, None);
-            };
-            let now_ms = this.now.unix_ms;
-            for fence in this
-                .fences_of(&pair)
-                .filter(|it| numbers.contains(&it.number))
-            {
-                fence.mark = marks.iter().find(|mark| mark.id == fence.id).cloned();
-                fence.marked_ms = Some(now_ms);
-            }
-            this.ask_lacking(pair);
-        });
+        self.ask(pair, question, Round::Marks(numbers));
     }
 
     fn ask_lacking(&mut self, pair: Pair) {
@@ -204,15 +260,19 @@ impl Custody {
         match self.unaware_ms.get(&pair.source.node) {
             None => self.ask_aware(pair),
             Some(since_ms) if now_ms < since_ms + UNAWARE_MS.0 => self.conclude(pair),
-            Some(_) => self.with_members(|this, members| {
-                let is_back = |it: &Member| it.name == pair.source.node && it.is_running;
-                if !members.iter().flatten().any(is_back) {
-                    return this.conclude(pair);
-                }
-                this.unaware_ms.remove(&pair.source.node);
-                this.ask_aware(pair);
-            }),
+            Some(_) => self.list_members(MembersFor::Return(pair)),
         }
+    }
+
+    pub(super) fn ask_if_back(&mut self, pair: Pair, members: &[Member]) {
+        if !members
+            .iter()
+            .any(|it| it.name == pair.source.node && it.is_running)
+        {
+            return self.conclude(pair);
+        }
+        self.unaware_ms.remove(&pair.source.node);
+        self.ask_aware(pair);
     }
 
     fn ask_aware(&mut self, pair: Pair) {
@@ -229,31 +289,30 @@ impl Custody {
             return self.conclude(pair);
         }
         let question = Question::Lacking(pair.source.log.clone(), marks.clone());
-        self.ask(pair, question, |this, pair, reply| match reply {
-            Reply::Lacking(all) => this.ask_moves(pair, Some(marks.into_iter().zip(all).collect())),
-            _ => this.ask_moves(pair, None),
-        });
+        self.ask(pair, question, Round::Lacking(marks));
     }
 
     /// A node that gave a log away and restarted answers that the log is sent. So its moves are
     /// asked for after each answer, and before acting on it. `lacking` is `None` if the node does
     /// not have the log, or is too old to tell.
     fn ask_moves(&mut self, pair: Pair, lacking: Option<Lacking>) {
-        self.ask(pair, Question::MovedLogs, |this, pair, reply| {
-            if let Reply::MovedLogs(moves) = reply {
-                for one in moves.into_iter().filter(|one| one.from == pair.source) {
-                    let (from, to) = (one.from, one.to);
-                    this.apply_to(&pair.log, &Notice::Moved { from, to }, one.at_ms);
-                }
+        self.ask(pair, Question::MovedLogs, Round::Moves(lacking));
+    }
+
+    fn on_moves(&mut self, pair: Pair, lacking: Option<Lacking>, reply: Reply) {
+        if let Reply::MovedLogs(moves) = reply {
+            for one in moves.into_iter().filter(|one| one.from == pair.source) {
+                let (from, to) = (one.from, one.to);
+                self.apply_to(&pair.log, &Notice::Moved { from, to }, one.at_ms);
             }
-            match lacking {
-                Some(lacking) => this.ask_destinations(pair, lacking),
-                None => {
-                    this.release(&pair.log, |one| one.source == pair.source, &[]);
-                    this.conclude(pair);
-                }
+        }
+        match lacking {
+            Some(lacking) => self.ask_destinations(pair, lacking),
+            None => {
+                self.release(&pair.log, |one| one.source == pair.source, &[]);
+                self.conclude(pair);
             }
-        });
+        }
     }
 
     /// Asks the holder for its endpoints if it knows one under another identity, as it does during
@@ -265,14 +324,7 @@ impl Custody {
         if identities.all(|identity| identity.is_empty() || own.contains(identity)) {
             return self.take_answer(pair, lacking, &[]);
         }
-        self.ask(
-            pair,
-            Question::Destinations,
-            |this, pair, reply| match reply {
-                Reply::Destinations(theirs) => this.take_answer(pair, lacking, &theirs),
-                _ => this.take_answer(pair, lacking, &[]),
-            },
-        );
+        self.ask(pair, Question::Destinations, Round::Destinations(lacking));
     }
 
     fn take_answer(&mut self, pair: Pair, mut lacking: Lacking, theirs: &[Destination]) {
@@ -310,7 +362,10 @@ impl Custody {
             self.release(&pair.log, is_its, &lacking);
         }
         match is_review_due {
-            true => self.review(pair),
+            true => {
+                let question = Question::Progress(pair.source.log.clone());
+                self.ask(pair, question, Round::Progress);
+            }
             false => self.conclude(pair),
         }
     }
@@ -367,18 +422,23 @@ impl Custody {
         is_chosen: impl Fn(&Fence) -> bool,
         lacking: &[String],
     ) {
+        self.open(id, is_chosen, &Opening::all_but(lacking));
+    }
+
+    pub(super) fn open(
+        &mut self,
+        id: &LogId,
+        is_chosen: impl Fn(&Fence) -> bool,
+        opening: &Opening,
+    ) {
         let Some(log) = self.logs.get_mut(id) else {
             return;
         };
-        let lacking = Arc::<[String]>::from(lacking);
         for fence in log.fences.iter().filter(|one| is_chosen(one)) {
-            self.effects.push(Effect::Release {
-                log: id.clone(),
-                fence: fence.number,
-                lacking: lacking.clone(),
-            });
+            self.effects
+                .push(Effect::Release(id.clone(), fence.number, opening.clone()));
         }
-        if lacking.is_empty() {
+        if *opening == Opening::Whole {
             log.fences.retain(|one| !is_chosen(one));
         }
     }
@@ -397,7 +457,7 @@ impl Custody {
         if self.minority.is_patient(now.monotonic_ms) && !self.skips_crash_wait {
             return;
         }
-        let is_due = |one: &Fence| match one.is_after_crash {
+        let is_due = |one: &Fence| match one.holder.has_crashed() {
             true => one.patient_until_ms <= now.monotonic_ms,
             false => one.silent_ms(now) > SILENCE_MS_MAX,
         };
@@ -415,7 +475,7 @@ impl Custody {
         if self.deaths_ms.contains_key(node) && !self.endpoints.iter().all(|one| waits(one)) {
             let waiting = self.endpoints.iter().filter(|one| waits(one));
             let waiting = waiting.map(|one| one.identity.clone()).collect();
-            let is_due = |one: &Fence| one.is_after_crash && one.source.node == node;
+            let is_due = |one: &Fence| one.holder.has_crashed() && one.source.node == node;
             self.release_unless_behind(log, is_due, waiting);
         }
     }
@@ -442,35 +502,61 @@ impl Custody {
             let Some(first) = due.iter().min_by_key(|one| one.since_ms()) else {
                 continue;
             };
-            let (since_ms, holder) = (first.since_ms(), first.source.node.clone());
-            let (id, due) = (log.clone(), due.iter().map(|one| one.number).collect());
-            let mut kept = [&kept[..], &self.unreached].concat();
-            (self.put_off).retain(|_, until_ms| self.now.monotonic_ms < *until_ms);
-            kept.extend(
-                self.put_off
-                    .keys()
-                    .filter(|it| !it.starts_with(TAKES_OTHERS))
-                    .cloned(),
+            let before_ms = first.since_ms() - USUAL_LAG_MS;
+            let silent = Silent {
+                log: log.clone(),
+                holder: first.source.node.clone(),
+                numbers: due.iter().map(|one| one.number).collect(),
+                goes_by_tenant: by_tenant,
+                kept: [kept.clone(), self.unreached.clone(), self.put_off()].concat(),
+                before_ms,
+            };
+            self.ask_shards(
+                log,
+                ShardQuestion::Behind(before_ms),
+                Pending::LogStates(silent),
             );
-            self.with_states(log, since_ms - USUAL_LAG_MS, move |this, shards| {
-                if this.minority.doubts(&holder) {
-                    let mut behind = receivers::behind(&shards, true, this.now.unix_ms);
-                    // The majority may have tenants for which this node has made no request.
-                    let whole = receivers::behind(&shards, by_tenant, this.now.unix_ms);
-                    behind.extend(whole.into_iter().filter(|it| !this.takes_other_tenants(it)));
-                    behind.extend(this.unreached.iter().cloned());
-                    kept.extend(this.minority.lacking(behind, this.now.monotonic_ms));
-                }
-                receivers::add_own_identities([&mut kept].into_iter(), &[], &this.destinations);
-                let mut behind = receivers::behind(&shards, by_tenant, this.now.unix_ms);
-                if !by_tenant {
-                    let certain = receivers::behind(&shards, true, this.now.unix_ms);
-                    behind.retain(|it| certain.contains(it) || !this.takes_other_tenants(it));
-                }
-                kept.extend(behind);
-                this.release_silent(&id, &due, &kept);
-            });
         }
+    }
+
+    /// For an adopted log the node's own shards are asked too, because that log makes no requests
+    /// for tenants that it has finished or holds back.
+    pub(super) fn on_log_states(&mut self, silent: Silent, reply: Reply) {
+        match reply {
+            Reply::ShardStates(shards) if silent.log == OWN => self.open_silent(silent, &shards),
+            Reply::ShardStates(shards) => {
+                let question = ShardQuestion::Behind(silent.before_ms);
+                self.ask_shards(&OWN, question, Pending::OwnStates(silent, shards));
+            }
+            _ => {}
+        }
+    }
+
+    pub(super) fn on_own_states(
+        &mut self,
+        silent: Silent,
+        mut shards: Vec<ShardState>,
+        reply: Reply,
+    ) {
+        if let Reply::ShardStates(own) = reply {
+            shards.extend(own);
+        }
+        self.open_silent(silent, &shards);
+    }
+
+    fn open_silent(&mut self, silent: Silent, shards: &[ShardState]) {
+        let mut kept = silent.kept;
+        let certain = receivers::behind(shards, true, self.now.unix_ms);
+        let mut behind = receivers::behind(shards, silent.goes_by_tenant, self.now.unix_ms);
+        behind.retain(|it| certain.contains(it) || !self.takes_other_tenants(it));
+        if self.minority.doubts(&silent.holder) {
+            // The majority may have tenants for which this node has made no request.
+            let all = [&certain[..], &behind, &self.unreached].concat();
+            kept.extend(self.minority.lacking(all, self.now.monotonic_ms));
+        }
+        receivers::add_own_identities([&mut kept].into_iter(), &[], &self.destinations);
+        kept.extend(behind);
+        self.release_silent(&silent.log, &silent.numbers, &kept);
     }
 
     /// Opens the fences with these `numbers` but for `kept`, unless their holder has just answered.
@@ -478,7 +564,7 @@ impl Custody {
         let now = self.now;
         let is_due = |one: &Fence| {
             numbers.contains(&one.number)
-                && (one.is_after_crash || one.silent_ms(now) > SILENCE_MS_MAX)
+                && (one.holder.has_crashed() || one.silent_ms(now) > SILENCE_MS_MAX)
         };
         let due = self
             .fences(log)
@@ -487,7 +573,7 @@ impl Custody {
             .collect();
         let due = self.open_on_trial(log, due, kept);
         let is_due = |one: &Fence| due.contains(&one.number);
-        let is_over = |one: &Fence| is_due(one) && !one.is_after_crash && kept.is_empty();
+        let is_over = |one: &Fence| is_due(one) && !one.holder.has_crashed() && kept.is_empty();
         self.give_up(log, is_over, "the node has been silent for too long");
         self.release(log, is_due, kept);
         if kept.is_empty() {
@@ -499,32 +585,6 @@ impl Custody {
         }
     }
 
-    /// Calls `then` with the states of a log's shards, if they answer. For an adopted log the
-    /// node's own shards are asked too, because that log makes no requests for tenants that it has
-    /// finished or holds back.
-    fn with_states(
-        &mut self,
-        log: &LogId,
-        before_ms: i64,
-        then: impl FnOnce(&mut Self, Vec<ShardState>) + Send + 'static,
-    ) {
-        let is_own = *log == OWN;
-        self.ask_shards(log, ShardQuestion::Behind(before_ms), move |this, reply| {
-            let Reply::ShardStates(mut shards) = reply else {
-                return;
-            };
-            if is_own {
-                return then(this, shards);
-            }
-            this.ask_shards(&OWN, ShardQuestion::Behind(before_ms), |this, reply| {
-                if let Reply::ShardStates(own) = reply {
-                    shards.extend(own);
-                }
-                then(this, shards);
-            });
-        });
-    }
-
     pub(super) fn log_ids(&self) -> Vec<LogId> {
         self.logs.keys().cloned().collect()
     }
@@ -532,17 +592,18 @@ impl Custody {
     /// Records that `node` has crashed.
     pub fn crashed(&mut self, node: &str, now: Now) {
         self.now = now;
-        let crashed = node.to_owned();
-        self.deaths_ms.insert(crashed.clone(), now.monotonic_ms);
-        self.wait_past(node, move |this| {
-            for log in this.log_ids() {
-                let its = this.fences(&log).filter(|one| one.source.node == crashed);
-                if its.map(|one| one.is_after_crash = true).count() > 0 {
-                    this.release_early(&log, &crashed);
-                    this.release_working(&log, |it| it.node == crashed);
-                }
+        self.deaths_ms.insert(node.to_owned(), now.monotonic_ms);
+        self.wait_past(node);
+    }
+
+    pub(super) fn treat_as_crashed(&mut self, node: &str) {
+        for log in self.log_ids() {
+            let its = self.fences(&log).filter(|one| one.source.node == node);
+            if its.map(|one| one.holder.crash()).count() > 0 {
+                self.release_early(&log, node);
+                self.release_working(&log, |it| it.node == node);
             }
-        });
+        }
     }
 
     pub(super) fn forget(&mut self, node: &str) {
@@ -601,85 +662,94 @@ impl Custody {
             self.catch_up_ms = Some(now.monotonic_ms + CATCH_UP_MS);
             return;
         }
-        self.with_notices(|this, notices, members| {
-            this.apply_all(notices.iter().flatten());
-            let inquiries = this.logs.values().flat_map(|log| log.inquiries.values());
-            let resting = inquiries.filter(|_| !this.unreached.is_empty());
-            let pause_ms = resting.map(|one| one.pause_ms).min().unwrap_or(0);
-            this.catch_up_ms = Some(this.now.monotonic_ms + CATCH_UP_MS.max(pause_ms));
-            if let Some(all) = &members {
-                this.wait_for_last_owners(all);
-                this.note_vanished(all);
-                this.ask_put_off(all);
-            }
-        });
+        self.list_members(MembersFor::Notices(NoticesFor::CatchUp));
+    }
+
+    fn catch_up(&mut self, answers: &[Heard], members: Option<&[Member]>) {
+        self.apply_all(answers.iter().flatten());
+        let inquiries = self.logs.values().flat_map(|log| log.inquiries.values());
+        let resting = inquiries.filter(|_| !self.unreached.is_empty());
+        let pause_ms = resting.map(|one| one.pause_ms).min().unwrap_or(0);
+        self.catch_up_ms = Some(self.now.monotonic_ms + CATCH_UP_MS.max(pause_ms));
+        if let Some(all) = members {
+            self.wait_for_last_owners(all);
+            self.note_vanished(all);
+            self.ask_put_off(all);
+        }
     }
 
     /// Asks peers once per run where logs have moved before. A node with a new disk may be asked
     /// about a log that it gave away from its old one.
-    pub(super) fn inherit_notices(&mut self, then: impl FnOnce(&mut Self) + Send + 'static) {
-        if self.has_inherited {
-            return then(self);
+    pub(super) fn inherit_notices(&mut self, then: AfterInherit) {
+        match self.has_inherited {
+            true => self.after_inherit(then),
+            false => self.list_members(MembersFor::Notices(NoticesFor::Inherit(then))),
         }
-        self.with_notices(|this, notices, _| {
-            this.has_inherited |= !notices.is_empty();
-            (notices.into_iter()).for_each(|heard| this.whereabouts.inherit(heard));
-            then(this);
-        });
     }
 
-    /// Asks some peers for their notices, and calls `then` with the answers and all members.
-    fn with_notices(
-        &mut self,
-        then: impl FnOnce(&mut Self, Vec<Heard>, Option<Vec<Member>>) + Send + 'static,
-    ) {
-        self.with_members(|this, members| {
-            let running = members.iter().flatten().filter(|one| one.is_running);
-            let peers = running
-                .take(CATCH_UP_PEERS)
-                .map(|one| one.name.clone())
-                .collect();
-            let then = Box::new(|this: &mut Self, notices| then(this, notices, members));
-            this.gather_notices(peers, Vec::new(), then);
-        });
-    }
-
-    fn gather_notices(&mut self, mut peers: Vec<String>, mut all: Vec<Heard>, then: Gathered) {
-        let Some(peer) = peers.pop() else {
-            return then(self, all);
-        };
-        let effect = |ticket| Effect::AskPeer(ticket, peer, Question::Notices);
-        self.cause(effect, |this, reply| {
-            if let Reply::Notices(heard) = reply {
-                all.push(heard);
+    fn after_inherit(&mut self, then: AfterInherit) {
+        match then {
+            AfterInherit::Nothing => {}
+            AfterInherit::AnswerMoves(ticket) => {
+                self.finish(
+                    ticket,
+                    Reply::MovedLogs(self.whereabouts.given_by(&self.me)),
+                );
             }
-            this.gather_notices(peers, all, then);
+            AfterInherit::List(purpose) => self.list_all_logs(purpose),
+        }
+    }
+
+    pub(super) fn search_notices(&mut self, members: Option<Vec<Member>>, then: NoticesFor) {
+        let running = members.iter().flatten().filter(|one| one.is_running);
+        let peers = running.take(CATCH_UP_PEERS).map(|one| one.name.clone());
+        self.ask_next_for_notices(NoticeSearch {
+            peers_left: peers.collect(),
+            answers: Vec::new(),
+            members,
+            then,
         });
+    }
+
+    pub(super) fn on_notices(&mut self, mut search: NoticeSearch, reply: Reply) {
+        if let Reply::Notices(heard) = reply {
+            search.answers.push(heard);
+        }
+        self.ask_next_for_notices(search);
+    }
+
+    fn ask_next_for_notices(&mut self, mut search: NoticeSearch) {
+        if let Some(peer) = search.peers_left.pop() {
+            let effect = |ticket| Effect::AskPeer(ticket, peer, Question::Notices);
+            return self.cause(effect, Pending::Notices(search));
+        }
+        match search.then {
+            NoticesFor::CatchUp => self.catch_up(&search.answers, search.members.as_deref()),
+            NoticesFor::Inherit(then) => {
+                self.has_inherited |= !search.answers.is_empty();
+                for heard in search.answers {
+                    self.whereabouts.inherit(heard);
+                }
+                self.after_inherit(then);
+            }
+        }
     }
 
     /// Treats the holders that are gone without a notice as crashed. The cluster does not report
     /// the crash of an inactive node.
     fn note_vanished(&mut self, members: &[Member]) {
         let now = self.now;
-        let is_long = |one: &&Fence| !one.is_after_crash && one.silent_ms(now) >= PATIENCE_MS;
+        let is_long = |one: &&Fence| !one.holder.has_crashed() && one.silent_ms(now) >= PATIENCE_MS;
         let silent = self.all_fences().filter(is_long);
         let mut vanished = BTreeSet::from_iter(silent.map(|one| one.source.node.clone()));
-        let expected = self.all_fences().filter(|one| one.is_expected_back);
+        let expected = self
+            .all_fences()
+            .filter(|one| one.holder.is_expected_back());
         let spared = (members.iter()).filter(|one| one.is_running || !one.sends_notices);
         let spared = spared.map(|one| &one.name).chain([&self.me]);
         for node in spared.chain(expected.map(|one| &one.source.node)) {
             vanished.remove(node);
         }
         vanished.iter().for_each(|node| self.crashed(node, now));
-    }
-
-    pub(super) fn with_members(
-        &mut self,
-        then: impl FnOnce(&mut Self, Option<Vec<Member>>) + Send + 'static,
-    ) {
-        self.cause(Effect::ListMembers, |this, reply| match reply {
-            Reply::Members(members) => then(this, Some(members)),
-            _ => then(this, None),
-        });
     }
 }

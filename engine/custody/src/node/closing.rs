@@ -1,10 +1,11 @@
 //! Closes fences: for handovers, and at a node's start.
 
+use super::pending::{AfterSave, Pending};
 use super::{Custody, OWN, hold};
 use crate::arrivals::Peers;
 use crate::effects::{Effect, Reply, Ticket};
 use crate::fences::{Fence, PATIENCE_MS, START_MS, Targets, by_shard};
-use crate::marks::{id_at, restart_id};
+use crate::marks::{awaited_below, id_at, restart_id, time_of};
 use crate::protocol::{LogId, Source};
 use ringscrape_cluster::{Now, View};
 use ringscrape_remote_write::internal::EVERY_TARGET;
@@ -29,7 +30,7 @@ impl Custody {
             let mut fence = self.new_fence(source, id, targets.clone());
             fence.set_unheard_for(*ago_ms, self.now);
             fence.allow_for_start(self.now);
-            self.close(&OWN, fence, |_, _| {});
+            self.close(&OWN, fence);
         }
     }
 
@@ -53,7 +54,7 @@ impl Custody {
         for log in Vec::from_iter(self.logs.keys().filter(|id| **id != OWN).cloned()) {
             let (node, targets) = (self.me.clone(), self.by_shard(&[EVERY_TARGET]));
             let fence = self.new_fence(Source { node, log }, id_at(now.unix_ms), targets);
-            self.close(&OWN, fence, |_, _| {});
+            self.close(&OWN, fence);
         }
     }
 
@@ -75,16 +76,13 @@ impl Custody {
         let fence = self.new_fence(source, id_at(at_ms), targets);
         self.unconfirmed
             .insert(ticket, now.monotonic_ms + SAVE_MS_MAX);
-        self.close(&OWN, fence, move |this, _| {
-            if this.unconfirmed.remove(&ticket).is_some() {
-                this.finish(ticket, Reply::Done);
-            }
-        });
+        let confirm = AfterSave::Confirm(ticket, fence.number);
+        self.close_then(&OWN, fence, confirm);
         for one in all {
             self.arrivals.note_handover(*one, now.unix_ms);
         }
         // An older guess is for an earlier stay of the targets, which this handover does not cover.
-        let is_recent = |one: &&Fence| one.is_guess && last_ms < one.since_ms() + SKEW_MS_MAX;
+        let is_recent = |one: &&Fence| one.is_guess() && last_ms < one.since_ms() + SKEW_MS_MAX;
         let guesses = self.logs[&OWN].fences.iter().filter(is_recent);
         let needless = guesses.filter(|one| one.keys().all(|it| self.arrivals.is_handed_over(it)));
         let needless = BTreeSet::from_iter(needless.map(|one| one.number));
@@ -99,7 +97,7 @@ impl Custody {
             // A fence that is closed only now may stand at a far older place.
             let age_ms = self.now.unix_ms.abs_diff(one.since_ms());
             let is_new = age_ms < DISAGREED_MS_MAX && one.since_ms() <= last_ms;
-            is_new && one.is_guess && one.source == *source
+            is_new && one.is_guess() && one.source == *source
         };
         let overlaps = self.logs[&OWN].fences.iter().filter(is_overlap);
         let overlaps = overlaps.map(|one| (one.from.clone(), BTreeSet::from_iter(one.keys())));
@@ -107,8 +105,22 @@ impl Custody {
             let shared = Vec::from_iter(keys.iter().copied().filter(|key| own.contains(key)));
             if !shared.is_empty() {
                 let fence = self.new_fence(source.clone(), id, self.by_shard(&shared));
-                self.close(&OWN, Fence { from, ..fence }, |_, _| {});
+                self.close(&OWN, Fence { from, ..fence });
             }
+        }
+    }
+
+    /// Confirms the handover that has closed the fence `number`, unless that has been done.
+    pub(super) fn confirm(&mut self, ticket: Ticket, number: u64, is_saved: bool) {
+        let log = &self.logs[&OWN];
+        let fence = log.fences.iter().find(|one| one.number == number);
+        debug_assert!(
+            !is_saved
+                || (fence.zip(log.saved.as_ref())).is_none_or(|(fence, file)| file.has(fence.id)),
+            "BUG: a handover is confirmed before its fence is saved"
+        );
+        if self.unconfirmed.remove(&ticket).is_some() {
+            self.finish(ticket, Reply::Done);
         }
     }
 
@@ -127,30 +139,35 @@ impl Custody {
     }
 
     pub(super) fn new_fence(&mut self, source: Source, id: u64, targets: Targets) -> Fence {
-        Fence::new(self.number(), (source, id), targets, self.now)
+        let fence = Fence::new(self.number(), (source, id), targets, self.now);
+        assert!(
+            time_of(id).is_none() || fence.number >= awaited_below(id),
+            "BUG: a fence would wait for one that is not older"
+        );
+        fence
     }
 
     /// Closes a new fence in a log, and saves it.
-    pub(super) fn close(
-        &mut self,
-        id: &LogId,
-        fence: Fence,
-        then: impl FnOnce(&mut Self, Reply) + Send + 'static,
-    ) {
+    pub(super) fn close(&mut self, id: &LogId, fence: Fence) {
+        self.close_then(id, fence, AfterSave::Nothing);
+    }
+
+    fn close_then(&mut self, id: &LogId, fence: Fence, then: AfterSave) {
         let Some(log) = self.logs.get_mut(id) else {
             return;
         };
         let (number, source, question) = (fence.number, fence.source.clone(), hold(&fence));
         log.fences.push(fence);
-        let log = id.clone();
-        self.ask_shards(id, question, move |this, reply| {
-            let from = this.positions_in(reply);
-            if let Some(fence) = this.fences(&log).find(|one| one.number == number) {
-                fence.from.get_or_insert(from);
-            }
-            this.save_then(&log, then);
-        });
+        self.ask_shards(id, question, Pending::Hold(id.clone(), number, then));
         self.inquire_soon(id, source);
+    }
+
+    pub(super) fn on_held(&mut self, log: &LogId, number: u64, then: AfterSave, reply: Reply) {
+        let from = self.positions_in(reply);
+        if let Some(fence) = self.fences(log).find(|one| one.number == number) {
+            fence.from.get_or_insert(from);
+        }
+        self.save_then(log, then);
     }
 
     /// Where the shards have closed a fence.

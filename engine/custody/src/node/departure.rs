@@ -3,8 +3,9 @@
 //! A log is given up only once a peer has it on disk, and every node can learn of that. If anything
 //! fails, it stays here. At worst both nodes send it.
 
+use super::pending::{AfterSave, MembersFor, Pending};
 use super::{Custody, Log, OWN};
-use crate::effects::{Effect, Note, Reply, Ticket};
+use crate::effects::{Effect, Member, Note, Reply, Ticket};
 use crate::marks::id_at;
 use crate::protocol::{LogId, MovedLog, Notice, Source};
 use ringscrape_cluster::Now;
@@ -26,7 +27,8 @@ pub struct OwnLog {
 }
 
 /// The logs that are left to move, from the last to the first.
-struct Departure {
+#[derive(Debug)]
+pub(super) struct Departure {
     ticket: Ticket,
     logs: Vec<(LogId, String)>,
     kept: Vec<u64>,
@@ -34,10 +36,20 @@ struct Departure {
 }
 
 /// The log that is being moved.
-struct Move {
+#[derive(Debug)]
+pub(super) struct Move {
     departure: Departure,
     log: LogId,
     id: String,
+}
+
+/// What follows once a notice is told.
+#[derive(Debug)]
+pub(super) enum AfterTell {
+    Nothing,
+    Finish(Ticket),
+    /// Give up the log that has made this move.
+    GiveUp(Box<(Move, MovedLog)>),
 }
 
 impl Custody {
@@ -79,11 +91,11 @@ impl Custody {
         if (self.slow_move_ms.take_if(|at| *at <= self.now.monotonic_ms)).is_some() {
             self.effects.push(Effect::Note(Note::SlowMove));
             let node = self.me.clone();
-            self.tell_all(Notice::Stays { node }, |_, _| {});
+            self.tell_all(Notice::Stays { node }, AfterTell::Nothing);
         }
     }
 
-    fn move_next(&mut self, mut departure: Departure) {
+    pub(super) fn move_next(&mut self, mut departure: Departure) {
         let Some((log, id)) = departure.logs.pop() else {
             let node = self.me.clone();
             self.slow_move_ms = None;
@@ -92,15 +104,16 @@ impl Custody {
                 false => self.tell_last(Notice::Stays { node }, departure.ticket),
             };
         };
-        let moving = Move { departure, log, id };
-        self.with_members(|this, members| {
-            let active = members.into_iter().flatten().filter(|one| one.is_active);
-            let mut peers = Vec::from_iter(active.take(OFFERS_MAX).map(|one| one.name));
-            // A rollout would otherwise often leave all logs on one node, and the others idle.
-            peers.sort_by_cached_key(|node| this.room_on(node));
-            let peers = peers.into_iter().map(|node| (node, false)).collect();
-            this.save_then(&moving.log.clone(), |this, _| this.offer(moving, peers));
-        });
+        self.list_members(MembersFor::Offer(Move { departure, log, id }));
+    }
+
+    pub(super) fn choose_adopters(&mut self, moving: Move, members: &[Member]) {
+        let active = members.iter().filter(|one| one.is_active);
+        let mut peers = Vec::from_iter(active.take(OFFERS_MAX).map(|one| one.name.clone()));
+        // A rollout would otherwise often leave all logs on one node, and the others idle.
+        peers.sort_by_cached_key(|node| self.room_on(node));
+        let peers = peers.into_iter().map(|node| (node, false)).collect();
+        self.save_then(&moving.log.clone(), AfterSave::Offer(moving, peers));
     }
 
     /// Ranks a peer by what this node has heard: the fewer logs it has adopted, and the later it
@@ -120,7 +133,7 @@ impl Custody {
 
     /// Copies the log to one of `peers`, which are asked from the last to the first. One that
     /// lacks an endpoint is asked again after all others, and may then keep that backlog.
-    fn offer(&mut self, moving: Move, mut peers: Vec<(String, bool)>) {
+    pub(super) fn offer(&mut self, moving: Move, mut peers: Vec<(String, bool)>) {
         let Some((node, may_keep)) = peers.pop() else {
             (self.effects).push(Effect::Note(Note::NotAdopted(moving.log.clone())));
             return self.keep(moving);
@@ -140,17 +153,32 @@ impl Custody {
             id,
             may_keep,
         };
-        self.cause(effect, move |this, reply| {
-            this.set_file_busy(&moving.log, false);
-            match reply {
-                Reply::Done => this.announce(moving, to),
-                Reply::Unsupported if !may_keep => {
-                    peers.insert(0, (to.node, true));
-                    this.offer(moving, peers);
-                }
-                _ => this.offer(moving, peers),
+        let pending = Pending::Copy {
+            moving,
+            to,
+            may_keep,
+            peers_left: peers,
+        };
+        self.cause(effect, pending);
+    }
+
+    pub(super) fn on_copied(
+        &mut self,
+        moving: Move,
+        to: Source,
+        may_keep: bool,
+        mut peers_left: Vec<(String, bool)>,
+        reply: &Reply,
+    ) {
+        self.set_file_busy(&moving.log, false);
+        match reply {
+            Reply::Done => self.announce(moving, to),
+            Reply::Unsupported if !may_keep => {
+                peers_left.insert(0, (to.node, true));
+                self.offer(moving, peers_left);
             }
-        });
+            _ => self.offer(moving, peers_left),
+        }
     }
 
     fn set_file_busy(&mut self, log: &LogId, is_busy: bool) {
@@ -162,7 +190,7 @@ impl Custody {
 
     fn keep(&mut self, mut moving: Move) {
         moving.departure.have_all_moved = false;
-        self.save_then(&moving.log, |this, _| this.move_next(moving.departure));
+        self.save_then(&moving.log, AfterSave::MoveNext(moving.departure));
     }
 
     /// Announces that a log has moved. A node that misses the notice gets it from its peers, or
@@ -176,77 +204,106 @@ impl Custody {
             to: to.clone(),
             at_ms,
         };
-        let keep_too = |this: &mut Self, moving| {
-            this.effects.push(Effect::Note(Note::KeptToo));
-            this.keep(moving);
-        };
-        self.tell_all(Notice::Moved { from, to }, move |this, reply| {
-            if !matches!(reply, Reply::Done) {
-                return keep_too(this, moving);
-            }
-            let to = moved.to.clone();
-            this.whereabouts.give(moved);
-            let moves = this.whereabouts.given();
-            let effect = |ticket| Effect::SaveMoves(ticket, moves);
-            this.cause(effect, move |this, reply| match reply {
-                Reply::Done => this.discard(moving, to),
-                _ => keep_too(this, moving),
-            });
-        });
+        let then = AfterTell::GiveUp(Box::new((moving, moved)));
+        self.tell_all(Notice::Moved { from, to }, then);
+    }
+
+    fn keep_too(&mut self, moving: Move) {
+        self.effects.push(Effect::Note(Note::KeptToo));
+        self.keep(moving);
+    }
+
+    fn save_move(&mut self, moving: Move, moved: MovedLog) {
+        let to = moved.to.clone();
+        self.whereabouts.give(moved);
+        let moves = self.whereabouts.given();
+        let effect = |ticket| Effect::SaveMoves(ticket, moves);
+        self.cause(effect, Pending::SaveMoves(moving, to));
+    }
+
+    pub(super) fn on_moves_saved(&mut self, moving: Move, to: Source, reply: &Reply) {
+        match reply {
+            Reply::Done => self.discard(moving, to),
+            _ => self.keep_too(moving),
+        }
     }
 
     fn discard(&mut self, Move { departure, log, .. }: Move, to: Source) {
+        let is_its_move = |moved: &MovedLog| moved.from.log == log && moved.to == to;
+        assert!(
+            self.whereabouts.given().iter().any(is_its_move),
+            "BUG: a log is given up before peers can learn where it is"
+        );
         if let Some(id) = &log {
             self.remove_log(id);
         }
         let effect = |ticket| Effect::Discard(ticket, log);
-        self.cause(effect, |this, reply| {
-            if let Reply::Positions(starts) = reply {
-                // The adopter goes on with the old fences. The next run waits for it as for a
-                // crashed node, because it may be long gone by then.
-                let (id, targets) = (id_at(this.now.unix_ms), this.by_shard(&departure.kept));
-                let mut fence = this.new_fence(to, id, targets);
-                (fence.from, fence.is_after_crash) = (Some(starts.into()), true);
-                let has_targets = !departure.kept.is_empty();
-                this.own().fences = Vec::from_iter(has_targets.then_some(fence));
-                this.own().foundings = Default::default();
-            }
-            this.save_then(&OWN, |this, _| this.move_next(departure));
-        });
+        self.cause(effect, Pending::Discard(departure, to));
+    }
+
+    pub(super) fn on_discarded(&mut self, departure: Departure, to: Source, reply: Reply) {
+        if let Reply::Positions(starts) = reply {
+            // The adopter goes on with the old fences. The next run waits for it as for a crashed
+            // node, because it may be long gone by then.
+            let (id, targets) = (id_at(self.now.unix_ms), self.by_shard(&departure.kept));
+            let mut fence = self.new_fence(to, id, targets);
+            fence.from = Some(starts.into());
+            fence.holder.crash();
+            let has_targets = !departure.kept.is_empty();
+            self.own().fences = Vec::from_iter(has_targets.then_some(fence));
+            self.own().foundings = Default::default();
+        }
+        self.save_then(&OWN, AfterSave::MoveNext(departure));
     }
 
     fn tell_last(&mut self, notice: Notice, ticket: Ticket) {
-        self.tell_all(notice, move |this, _| this.finish(ticket, Reply::Done));
+        self.tell_all(notice, AfterTell::Finish(ticket));
     }
 
-    /// Tells a notice to the running nodes. `then` gets `Done` unless one that depends on it has
-    /// missed it.
-    pub(super) fn tell_all(
+    /// Tells a notice to the running nodes.
+    pub(super) fn tell_all(&mut self, notice: Notice, then: AfterTell) {
+        self.list_members(MembersFor::Tell(notice, then));
+    }
+
+    pub(super) fn tell_members(
         &mut self,
         notice: Notice,
-        then: impl FnOnce(&mut Self, Reply) + Send + 'static,
+        members: Option<Vec<Member>>,
+        then: AfterTell,
     ) {
-        self.with_members(|this, members| {
-            let is_complete = members.is_some();
-            let running = Vec::from_iter(members.into_iter().flatten().filter(|it| it.is_running));
-            let mut nodes = BTreeSet::from_iter(running.iter().map(|one| one.name.clone()));
-            let active = running
-                .into_iter()
-                .filter(|one| one.is_active && !one.sends_notices);
-            let mut needed = BTreeSet::from_iter(active.map(|one| one.name));
-            // The adopter has just answered, even if it stalled meanwhile and was declared dead.
-            if let Notice::Moved { to, .. } = &notice {
-                nodes.insert(to.node.clone());
-                needed.insert(to.node.clone());
-            }
-            this.hear(notice.clone());
-            let effect = |ticket| Effect::Tell(ticket, nodes.into_iter().collect(), notice);
-            this.cause(effect, move |this, reply| match reply {
-                Reply::Told(told) if is_complete && needed.is_subset(&told) => {
-                    then(this, Reply::Done);
+        let running = members.iter().flatten().filter(|one| one.is_running);
+        let mut nodes = BTreeSet::from_iter(running.clone().map(|one| one.name.clone()));
+        let older = running.filter(|one| one.is_active && !one.sends_notices);
+        let mut needed = BTreeSet::from_iter(older.map(|one| one.name.clone()));
+        // The adopter has just answered, even if it stalled meanwhile and was declared dead.
+        if let Notice::Moved { to, .. } = &notice {
+            nodes.insert(to.node.clone());
+            needed.insert(to.node.clone());
+        }
+        self.hear(notice.clone());
+        let needed = members.is_some().then_some(needed);
+        let effect = |ticket| Effect::Tell(ticket, nodes.into_iter().collect(), notice);
+        self.cause(effect, Pending::Tell { needed, then });
+    }
+
+    pub(super) fn on_told(
+        &mut self,
+        needed: Option<BTreeSet<String>>,
+        then: AfterTell,
+        reply: Reply,
+    ) {
+        match then {
+            AfterTell::Nothing => {}
+            AfterTell::Finish(ticket) => self.finish(ticket, Reply::Done),
+            AfterTell::GiveUp(both) => {
+                let (moving, moved) = *both;
+                match (needed, reply) {
+                    (Some(needed), Reply::Told(told)) if needed.is_subset(&told) => {
+                        self.save_move(moving, moved);
+                    }
+                    _ => self.keep_too(moving),
                 }
-                _ => then(this, Reply::Failed),
-            });
-        });
+            }
+        }
     }
 }

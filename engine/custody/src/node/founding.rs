@@ -5,11 +5,12 @@
 //! are sent, each node that returns gets a fence at that place.
 
 use super::asking::SILENCE_MS_MAX;
-use super::unannounced::Logs;
+use super::pending::Pending;
+use super::unannounced::{Logs, LogsFor};
 use super::{Custody, OWN};
 use crate::arrivals::Peers;
 use crate::effects::{Member, Reply, ShardQuestion};
-use crate::fences::{GONE_MS, Place, START_MS, by_shard};
+use crate::fences::{Basis, GONE_MS, Place, START_MS, by_shard};
 use crate::marks::time_of;
 use crate::protocol::LogId;
 use crate::receivers;
@@ -53,6 +54,15 @@ impl Foundings {
     }
 }
 
+/// Why it is asked whether a log's first samples may be unsent.
+#[derive(Debug)]
+pub(super) enum StartFor {
+    /// These peers have just become known, and may need fences at these places.
+    Newcomers(Peers, Vec<Place>),
+    /// The foundings are reviewed at this time on the wall clock.
+    Review(i64),
+}
+
 impl Custody {
     pub(super) fn note_founding(&mut self, place: Place) {
         let mut places = self.own().foundings.unsent().to_vec();
@@ -69,28 +79,16 @@ impl Custody {
         let mut new = self.peers(self.now);
         new.retain(|node, _| !known.contains_key(node));
         for id in self.log_ids().into_iter().filter(|_| !new.is_empty()) {
-            let (places, new) = (self.logs[&id].foundings.places.clone(), new.clone());
-            self.with_unsent_start(&id.clone(), move |this, is_unsent| {
-                if is_unsent {
-                    this.with_all_logs(move |this, mut logs| {
-                        logs.retain(|log, _| new.contains_key(&log.node));
-                        this.close_all_at(&id, &places, &logs);
-                    });
-                }
-            });
+            let places = self.logs[&id].foundings.places.clone();
+            self.check_start(id, StartFor::Newcomers(new.clone(), places));
         }
     }
 
-    fn close_all_at(&mut self, id: &LogId, places: &[Place], logs: &Logs) {
+    pub(super) fn close_all_at(&mut self, id: &LogId, places: &[Place], logs: &Logs) {
         for place in places {
             for log in logs.clone() {
-                self.close_at(
-                    id,
-                    place,
-                    log,
-                    by_shard(&[EVERY_TARGET], place.1.len()),
-                    true,
-                );
+                let targets = by_shard(&[EVERY_TARGET], place.1.len());
+                self.close_at(id, place, log, targets, Basis::Guess);
             }
         }
     }
@@ -105,7 +103,7 @@ impl Custody {
             stopping.remove(notice.node());
         }
         for fence in self.fences(&OWN).filter(|one| Some(one.id) == first) {
-            if fence.opened.is_none() && stopping.contains(fence.source.node.as_str()) {
+            if fence.is_closed() && stopping.contains(fence.source.node.as_str()) {
                 let until_ms = until_ms.min(fence.answered_ms + SILENCE_MS_MAX);
                 fence.patient_until_ms = fence.patient_until_ms.max(until_ms);
             }
@@ -124,26 +122,13 @@ impl Custody {
             }
         }
         for id in due {
-            self.with_unsent_start(&id.clone(), move |this, is_unsent| {
-                if let Some(log) = this.logs.get_mut(&id) {
-                    let kept_ms = if is_unsent { GONE_MS } else { KEPT_MS };
-                    log.foundings.are_sent = !is_unsent;
-                    if log.foundings.latest_ms() < Some(now.unix_ms - kept_ms) {
-                        log.foundings.places.clear();
-                    }
-                }
-                this.save(&id);
-            });
+            self.check_start(id, StartFor::Review(now.unix_ms));
         }
     }
 
-    /// If a log has a founding, tells `then` whether its first samples may be unsent.
-    fn with_unsent_start(
-        &mut self,
-        id: &LogId,
-        then: impl FnOnce(&mut Self, bool) + Send + 'static,
-    ) {
-        let log = &self.logs[id];
+    /// If a log has a founding, finds out whether its first samples may be unsent.
+    fn check_start(&mut self, id: LogId, then: StartFor) {
+        let log = &self.logs[&id];
         let Some(since_ms) = log.foundings.latest_ms() else {
             return;
         };
@@ -153,18 +138,43 @@ impl Custody {
             .iter()
             .any(|it| is_first(it.id) && it.is_for_all())
         {
-            return then(self, true);
+            return self.use_start(id, true, then);
         }
-        let was_unsent = !log.foundings.are_sent;
-        self.ask_shards(id, ShardQuestion::Behind(since_ms), move |this, reply| {
-            let is_unsent = match reply {
-                // Shards that are starting have no endpoints yet.
-                Reply::ShardStates(all) if all.iter().all(|one| !one.endpoints.is_empty()) => {
-                    receivers::has_unsent_start(&all, since_ms, this.now.unix_ms)
+        let pending = Pending::Start {
+            log: id.clone(),
+            since_ms,
+            was_unsent: !log.foundings.are_sent,
+            then,
+        };
+        self.ask_shards(&id, ShardQuestion::Behind(since_ms), pending);
+    }
+
+    /// `None` if the shards cannot tell. Those that are starting have no endpoints yet.
+    pub(super) fn is_start_unsent(&self, since_ms: i64, reply: Reply) -> Option<bool> {
+        match reply {
+            Reply::ShardStates(all) if all.iter().all(|one| !one.endpoints.is_empty()) => Some(
+                receivers::has_unsent_start(&all, since_ms, self.now.unix_ms),
+            ),
+            _ => None,
+        }
+    }
+
+    pub(super) fn use_start(&mut self, id: LogId, is_unsent: bool, purpose: StartFor) {
+        match purpose {
+            StartFor::Newcomers(peers, places) if is_unsent => {
+                self.list_all_logs(LogsFor::Newcomers(id, peers, places));
+            }
+            StartFor::Newcomers(..) => {}
+            StartFor::Review(at_ms) => {
+                if let Some(log) = self.logs.get_mut(&id) {
+                    let kept_ms = if is_unsent { GONE_MS } else { KEPT_MS };
+                    log.foundings.are_sent = !is_unsent;
+                    if log.foundings.latest_ms() < Some(at_ms - kept_ms) {
+                        log.foundings.places.clear();
+                    }
                 }
-                _ => was_unsent,
-            };
-            then(this, is_unsent);
-        });
+                self.save(&id);
+            }
+        }
     }
 }

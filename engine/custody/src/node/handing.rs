@@ -3,6 +3,7 @@
 //! Handovers to one node are batched and retried briefly. The new owner needs them before its first
 //! scrape of the target, at most one interval away.
 
+use super::pending::Pending;
 use super::{Custody, OWN};
 use crate::catalog::Scrapes;
 use crate::effects::{Effect, Note, Reply, ShardNews, ShardQuestion};
@@ -49,7 +50,8 @@ impl Queue {
     }
 }
 
-struct Handover {
+#[derive(Debug)]
+pub(super) struct Handover {
     to: String,
     scrapes: Scrapes,
     bytes: Vec<u8>,
@@ -132,41 +134,44 @@ impl Custody {
             self.try_handover(handover);
         }
         while let Some(handover) = self.outgoing.take_due(now_ms) {
-            self.mark_end(handover_id(&handover.bytes), |it| it.try_handover(handover));
+            self.end_probation(false);
+            self.ask_shards(&OWN, ShardQuestion::End, Pending::HandoverMark(handover));
         }
     }
 
-    /// Records where the log ends, for the handover `id`.
-    pub(super) fn mark_end(&mut self, id: u64, then: impl FnOnce(&mut Self) + Send + 'static) {
-        self.end_probation(false);
-        self.ask_shards(&OWN, ShardQuestion::End, move |this, reply| {
-            if let Reply::Positions(ends) = reply {
-                let now = number_of(id_at(this.now.unix_ms), 0);
-                let log = this.own();
-                let numbers = log.fences.iter().map(|fence| fence.number + 1);
-                log.marks.record(id, &ends, numbers.fold(now, u64::max));
-            }
-            then(this);
-        });
+    /// Records where the log ends, and sends the handover.
+    pub(super) fn on_handover_marked(&mut self, handover: Handover, reply: Reply) {
+        if let Reply::Positions(ends) = reply {
+            let now = number_of(id_at(self.now.unix_ms), 0);
+            let log = self.own();
+            let numbers = log.fences.iter().map(|fence| fence.number + 1);
+            let fences_below = numbers.fold(now, u64::max);
+            log.marks
+                .record(handover_id(&handover.bytes), &ends, fences_below);
+        }
+        self.try_handover(handover);
     }
 
     fn try_handover(&mut self, mut handover: Handover) {
         handover.tries += 1;
         let (to, bytes) = (handover.to.clone(), handover.bytes.clone());
         let effect = |ticket| Effect::Deliver(ticket, to, Passage::Direct, bytes);
-        self.cause(effect, |this, reply| {
-            let (now_ms, outgoing) = (this.now.monotonic_ms, &mut this.outgoing);
-            let Reply::Undelivered(reason) = reply else {
-                return outgoing.end(&handover.to);
-            };
-            if handover.tries < TRIES_MIN || now_ms < handover.began_ms + RETRY_MS_MIN {
-                return outgoing.pausing.push((now_ms + RETRY_PAUSE_MS, handover));
-            }
-            let (node, targets) = (handover.to, handover.scrapes.len());
-            outgoing.end(&node);
-            outgoing.failed += targets as u64;
-            this.tell_shards(ShardNews::NotHandedOver, handover.scrapes);
-            (this.effects).push(Effect::Note(Note::NotHandedOver(node, targets, reason)));
-        });
+        self.cause(effect, Pending::Handover(handover));
+    }
+
+    pub(super) fn on_handed_over(&mut self, handover: Handover, reply: Reply) {
+        let (now_ms, outgoing) = (self.now.monotonic_ms, &mut self.outgoing);
+        let Reply::Undelivered(reason) = reply else {
+            return outgoing.end(&handover.to);
+        };
+        if handover.tries < TRIES_MIN || now_ms < handover.began_ms + RETRY_MS_MIN {
+            return outgoing.pausing.push((now_ms + RETRY_PAUSE_MS, handover));
+        }
+        let (node, targets) = (handover.to, handover.scrapes.len());
+        outgoing.end(&node);
+        outgoing.failed += targets as u64;
+        self.tell_shards(ShardNews::NotHandedOver, handover.scrapes);
+        self.effects
+            .push(Effect::Note(Note::NotHandedOver(node, targets, reason)));
     }
 }

@@ -3,6 +3,7 @@
 //! Such a node takes all targets over after a while. Its peers are more likely behind a partition
 //! than dead, so after an outage they need time to send what they have.
 
+use super::pending::Pending;
 use super::{Custody, OWN};
 use crate::effects::{Reply, ShardQuestion};
 use crate::fences::PATIENCE_MS;
@@ -66,7 +67,7 @@ impl Custody {
         if has_taken_over && !self.minority.backlogs.is_empty() {
             let (source, targets) = (Source::own_log_of(&self.me), self.by_shard(&[EVERY_TARGET]));
             let fence = self.new_fence(source, id_at(self.now.unix_ms), targets);
-            self.close(&OWN, fence, |_, _| {});
+            self.close(&OWN, fence);
         }
     }
 
@@ -78,20 +79,19 @@ impl Custody {
             return;
         }
         let before_ms = self.now.unix_ms - USUAL_LAG_MS;
-        self.ask_shards(
-            &OWN,
-            ShardQuestion::Behind(before_ms),
-            move |this, reply| {
-                let mut behind = this.lacking_since(before_ms);
-                behind.extend(this.unreached.iter().cloned());
-                if let Reply::ShardStates(shards) = reply {
-                    behind.extend(receivers::behind(&shards, true, this.now.unix_ms));
-                }
-                let until_ms = this.now.monotonic_ms + WORKING_WAIT_MS;
-                let all = this.endpoints.iter().filter(|_| !behind.is_empty());
-                this.minority.backlogs = all.map(|it| (it.identity.clone(), until_ms)).collect();
-                this.minority.lacking(behind, this.now.monotonic_ms);
-            },
-        );
+        let question = ShardQuestion::Behind(before_ms);
+        self.ask_shards(&OWN, question, Pending::Isolation(before_ms));
+    }
+
+    pub(super) fn note_backlogs_at_isolation(&mut self, before_ms: i64, reply: Reply) {
+        let mut behind = self.lacking_since(before_ms);
+        behind.extend(self.unreached.iter().cloned());
+        if let Reply::ShardStates(shards) = reply {
+            behind.extend(receivers::behind(&shards, true, self.now.unix_ms));
+        }
+        let until_ms = self.now.monotonic_ms + WORKING_WAIT_MS;
+        let all = self.endpoints.iter().filter(|_| !behind.is_empty());
+        self.minority.backlogs = all.map(|it| (it.identity.clone(), until_ms)).collect();
+        self.minority.lacking(behind, self.now.monotonic_ms);
     }
 }

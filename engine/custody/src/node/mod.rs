@@ -5,7 +5,7 @@
 //! of other nodes, and `results` minds those of aggregation. `leaving` lets the shards stop,
 //! `departure` then gives the logs away, and `adoption` takes those of other nodes.
 //!
-//! Each step that needs an effect leaves a closure, which gets the reply.
+//! `pending` lists the steps that wait for the reply to an effect.
 
 mod adoption;
 mod answering;
@@ -17,6 +17,7 @@ mod gap;
 mod handing;
 mod leaving;
 mod minority;
+mod pending;
 mod put_off;
 mod reclosing;
 mod renaming;
@@ -38,11 +39,12 @@ use crate::catalog::Scrapes;
 use crate::effects::{Effect, Reply, ShardNews, ShardQuestion, Ticket};
 use crate::fences::{Fence, PATIENCE_MS, SavedFences};
 use crate::marks::Marks;
-use crate::protocol::{LogId, MovedLog, Notice, Source};
+use crate::protocol::{LogId, MovedLog, Notice, Outcome, Source};
 use crate::whereabouts::Whereabouts;
 use adoption::Adoption;
 use asking::Inquiry;
 use founding::Foundings;
+use pending::{AfterSave, MembersFor, Pending};
 use ringscrape_cluster::Now;
 use ringscrape_cluster::state::Event;
 use ringscrape_config::{Destination, Endpoint};
@@ -52,11 +54,8 @@ use std::sync::Arc;
 const MUTED_AFTER_MS: u64 = 3_000;
 const OWN: LogId = None;
 
-/// What is done with the reply to an effect.
-type Then = Box<dyn FnOnce(&mut Custody, Reply) + Send>;
-
 /// A log on this node, and another that it waits for.
-#[derive(Clone)]
+#[derive(Debug, Clone)]
 struct Pair {
     log: LogId,
     source: Source,
@@ -98,7 +97,7 @@ struct Log {
     saved: Option<SavedFences>,
     /// Whether the file is being written or copied, so that it must not change.
     is_file_busy: bool,
-    awaiting_save: Vec<Then>,
+    awaiting_save: Vec<AfterSave>,
 }
 
 impl Log {
@@ -140,8 +139,8 @@ pub struct Custody {
     destinations: Vec<Destination>,
     /// The identities of the endpoints that this node cannot reach, even through a peer.
     unreached: Vec<String>,
-    /// The endpoints and tenants that fail for some log of any node, and until when that counts.
-    put_off: BTreeMap<String, u64>,
+    /// How requests have lately ended in any log of any node, and until when that counts.
+    outcomes: BTreeMap<Outcome, u64>,
     /// When the cluster has lately declared each of these nodes dead. They have not answered since.
     deaths_ms: BTreeMap<String, u64>,
     /// When each of those has answered after all, if it may not know of its death yet.
@@ -153,14 +152,16 @@ pub struct Custody {
     /// When a departure that is still copying counts as slow.
     slow_move_ms: Option<u64>,
     last_number: u64,
-    pending: BTreeMap<Ticket, Then>,
+    pending: BTreeMap<Ticket, Pending>,
     effects: Vec<Effect>,
 }
 
 impl std::fmt::Debug for Custody {
     fn fmt(&self, formatter: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         let fences = self.logs.iter().map(|(id, log)| (id, &log.fences));
-        formatter.debug_map().entries(fences).finish()
+        let mut all = formatter.debug_struct("Custody");
+        all.field("fences", &BTreeMap::from_iter(fences));
+        all.field("pending", &self.pending).finish_non_exhaustive()
     }
 }
 
@@ -201,7 +202,7 @@ impl Custody {
             endpoints: Vec::new(),
             destinations: Vec::new(),
             unreached: Vec::new(),
-            put_off: BTreeMap::new(),
+            outcomes: BTreeMap::new(),
             deaths_ms: BTreeMap::new(),
             unaware_ms: BTreeMap::new(),
             minority: Default::default(),
@@ -213,15 +214,17 @@ impl Custody {
             effects: Vec::new(),
         };
         this.add_log(OWN, earlier.fences);
-        this.ask_shards(&OWN, ShardQuestion::End, move |this, reply| {
-            if let Reply::Positions(ends) = reply {
-                this.own().marks.record_run_start(now, ends);
-            }
-        });
+        this.ask_shards(&OWN, ShardQuestion::End, Pending::RunStart(now));
         if was_in_outage || earlier.has_crashed || earlier.was_last {
             this.follow_earlier_runs(&earlier.peers);
         }
         this
+    }
+
+    fn record_run_start(&mut self, now: Now, reply: Reply) {
+        if let Reply::Positions(ends) = reply {
+            self.own().marks.record_run_start(now, ends);
+        }
     }
 
     fn add_log(&mut self, id: LogId, saved: SavedFences) {
@@ -229,7 +232,7 @@ impl Custody {
         let mut fences = saved.clone().restore(|| self.number(), now);
         for fence in &mut fences {
             fence.allow_for_start(self.started);
-            self.ask_shards(&id, hold(fence), |_, _| {});
+            self.ask_shards(&id, hold(fence), Pending::Ignored);
         }
         let log = Log {
             fences,
@@ -307,7 +310,7 @@ impl Custody {
     /// must probe its receivers: the peer that it waits for may need it as a relay, and fences
     /// stay closed for as long as a receiver seems to be down.
     pub fn is_muted(&self, now: Now) -> bool {
-        let is_long = |one: &Fence| !one.is_after_crash && one.age_ms(now) >= MUTED_AFTER_MS;
+        let is_long = |one: &Fence| !one.holder.has_crashed() && one.age_ms(now) >= MUTED_AFTER_MS;
         self.logs[&OWN].fences.iter().any(is_long)
             || !self.unreached.is_empty() && self.all_fences().next().is_some()
     }
@@ -365,13 +368,32 @@ impl Custody {
         self.warn_if_slow();
         self.abandon_if_due();
         self.poll_former_if_due();
+        if cfg!(debug_assertions) {
+            self.check_invariants();
+        }
+    }
+
+    /// Checks what must hold between two steps. Each step asserts its own part of the protocol.
+    fn check_invariants(&self) {
+        for (id, log) in &self.logs {
+            let is_asked = |fence: &Fence| log.inquiries.contains_key(&fence.source);
+            // The fences that a departure closes are for the next run.
+            assert!(
+                !self.is_adopting || log.fences.iter().all(is_asked),
+                "BUG: nothing would open a fence"
+            );
+            assert!(
+                id.as_deref().is_none_or(|id| !self.is_sent(id)),
+                "BUG: an adopted log is finished, and can still have fences"
+            );
+        }
     }
 
     /// Takes the outcome of an effect.
     pub fn reply(&mut self, ticket: Ticket, reply: Reply, now: Now) {
         self.now = now;
-        let then = self.pending.remove(&ticket);
-        then.expect("BUG: an effect has had two replies")(self, reply);
+        let pending = self.pending.remove(&ticket);
+        self.resume(pending.expect("BUG: an effect has had two replies"), reply);
     }
 
     /// What the caller has to do, in order. Call it after each other method.
@@ -396,14 +418,14 @@ impl Custody {
         self.effects.push(Effect::Finished(ticket, reply));
     }
 
-    fn cause(
-        &mut self,
-        effect: impl FnOnce(Ticket) -> Effect,
-        then: impl FnOnce(&mut Self, Reply) + Send + 'static,
-    ) {
+    fn cause(&mut self, effect: impl FnOnce(Ticket) -> Effect, pending: Pending) {
         let ticket = self.ticket();
-        self.pending.insert(ticket, Box::new(then));
+        self.pending.insert(ticket, pending);
         self.effects.push(effect(ticket));
+    }
+
+    fn list_members(&mut self, purpose: MembersFor) {
+        self.cause(Effect::ListMembers, Pending::Members(purpose));
     }
 
     fn tell_shards(&mut self, news: ShardNews, scrapes: Scrapes) {
@@ -412,19 +434,14 @@ impl Custody {
         }
     }
 
-    fn ask_shards(
-        &mut self,
-        log: &LogId,
-        question: ShardQuestion,
-        then: impl FnOnce(&mut Self, Reply) + Send + 'static,
-    ) {
-        self.cause(|it| Effect::AskShards(it, log.clone(), question), then);
+    fn ask_shards(&mut self, log: &LogId, question: ShardQuestion, pending: Pending) {
+        self.cause(|it| Effect::AskShards(it, log.clone(), question), pending);
     }
 
     /// Saves a log's fences, and goes on once that has succeeded or failed.
-    fn save_then(&mut self, id: &LogId, then: impl FnOnce(&mut Self, Reply) + Send + 'static) {
+    fn save_then(&mut self, id: &LogId, then: AfterSave) {
         if let Some(log) = self.logs.get_mut(id) {
-            log.awaiting_save.push(Box::new(then));
+            log.awaiting_save.push(then);
         }
         self.save(id);
     }
@@ -437,24 +454,36 @@ impl Custody {
         let fences = log.to_save();
         let waiting = std::mem::take(&mut log.awaiting_save);
         if log.saved.as_ref() == Some(&fences) {
-            return waiting.into_iter().for_each(|then| then(self, Reply::Done));
+            return waiting
+                .into_iter()
+                .for_each(|then| self.after_save(then, true));
         }
         (log.saved, log.is_file_busy) = (None, true);
         let effect = |ticket| Effect::SaveFences(ticket, id.clone(), fences.clone());
-        let (id, fences) = (id.clone(), fences.clone());
-        self.cause(effect, move |this, reply| {
-            let Some(log) = this.logs.get_mut(&id) else {
-                return;
-            };
-            let is_saved = matches!(reply, Reply::Done);
-            (log.saved, log.is_file_busy) = (is_saved.then_some(fences), false);
-            // After a failure, the next inquiry tries again.
-            let has_more = is_saved || !log.awaiting_save.is_empty();
-            (waiting.into_iter()).for_each(|then| then(this, reply.clone()));
-            if has_more {
-                this.save(&id);
-            }
-        });
+        self.cause(effect, Pending::Save(id.clone(), fences.clone(), waiting));
+    }
+
+    fn on_saved(
+        &mut self,
+        id: &LogId,
+        fences: SavedFences,
+        waiting: Vec<AfterSave>,
+        reply: &Reply,
+    ) {
+        let Some(log) = self.logs.get_mut(id) else {
+            return;
+        };
+        let is_saved = matches!(reply, Reply::Done);
+        log.saved = is_saved.then_some(fences);
+        log.is_file_busy = false;
+        // After a failure, the next inquiry tries again.
+        let has_more = is_saved || !log.awaiting_save.is_empty();
+        for then in waiting {
+            self.after_save(then, is_saved);
+        }
+        if has_more {
+            self.save(id);
+        }
     }
 }
 

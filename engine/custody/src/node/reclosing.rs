@@ -4,9 +4,10 @@
 //! answers 429. So such a fence opens on trial. If requests fail then, it is kept, and closes again
 //! for their endpoints and tenants when the holder answers.
 
+use super::pending::Pending;
 use super::{Custody, Pair, hold};
-use crate::effects::Effect;
-use crate::fences::{Fence, Opened, PATIENCE_MS};
+use crate::effects::{Effect, Opening};
+use crate::fences::{Fence, PATIENCE_MS, Stage};
 use crate::protocol::{LogId, split_lacking};
 use crate::receivers::USUAL_LAG_MS;
 use std::collections::BTreeSet;
@@ -14,8 +15,6 @@ use std::sync::Arc;
 
 /// The failure of a request is known to all nodes within this time.
 const TRIAL_MS: u64 = 20_000;
-/// An entry that names no endpoint. The shards open a fence for all, but do not forget it.
-const ON_TRIAL: &str = "\0on trial";
 
 fn covers(all: &BTreeSet<String>, entry: &str) -> bool {
     all.contains(entry) || all.contains(split_lacking(entry).0)
@@ -36,36 +35,45 @@ impl Custody {
             (self.all_fences()).any(|it| it.mark.is_some() && it.since_ms() < before_ms);
         // Each shard names each failing tenant, and many fences share the list.
         let kept = Arc::new(BTreeSet::from_iter(kept.iter().cloned()));
+        let trial_end_ms = now.monotonic_ms + TRIAL_MS;
         let mut tried = BTreeSet::new();
         for fence in self.fences(log).filter(|one| due.contains(&one.number)) {
-            let opened = fence.opened.get_or_insert_with(|| Opened {
-                closed: kept.clone(),
-                failing: kept.clone(),
-                trial_until_ms: if has_backlog {
-                    now.monotonic_ms + TRIAL_MS
-                } else {
-                    0
-                },
-            });
-            if opened.failing != kept {
-                let both = opened.closed.union(&kept);
-                let both = both.filter(|it| covers(&opened.closed, it) && covers(&kept, it));
-                opened.closed = Arc::new(both.cloned().collect());
-                opened.failing = kept.clone();
-            }
-            if !kept.is_empty() {
+            let (closed, until_ms) = match &fence.stage {
+                Stage::Closed => (kept.clone(), if has_backlog { trial_end_ms } else { 0 }),
+                Stage::OnTrial { until_ms } => (Arc::default(), *until_ms),
+                Stage::Opened {
+                    closed,
+                    failing,
+                    trial_until_ms,
+                } if *failing == kept => (closed.clone(), *trial_until_ms),
+                Stage::Opened {
+                    closed,
+                    trial_until_ms,
+                    ..
+                } => {
+                    let both = closed.union(&kept);
+                    let both = both.filter(|it| covers(closed, it) && covers(&kept, it));
+                    (Arc::new(both.cloned().collect()), *trial_until_ms)
+                }
+            };
+            if kept.is_empty() {
+                fence.stage = Stage::OnTrial { until_ms };
+                tried.extend((now.monotonic_ms < until_ms).then_some(fence.number));
+            } else {
                 let is_outage = has_backlog || fence.patient_until_ms <= now.monotonic_ms;
-                // Probes show the end of an outage in which the receiver cannot be reached.
-                opened.trial_until_ms = if is_unreached || !is_outage {
-                    0
-                } else {
-                    now.monotonic_ms + TRIAL_MS
+                fence.stage = Stage::Opened {
+                    closed,
+                    failing: kept.clone(),
+                    // Probes show the end of an outage in which the receiver cannot be reached.
+                    trial_until_ms: if is_outage && !is_unreached {
+                        trial_end_ms
+                    } else {
+                        0
+                    },
                 };
-            } else if now.monotonic_ms < opened.trial_until_ms {
-                tried.insert(fence.number);
             }
         }
-        self.release(log, |it| tried.contains(&it.number), &[ON_TRIAL.to_owned()]);
+        self.open(log, |it| tried.contains(&it.number), &Opening::OnTrial);
         due.retain(|number| !tried.contains(number));
         due
     }
@@ -78,20 +86,21 @@ impl Custody {
             .fences(&pair.log)
             .filter(|one| is_its(one))
             .filter_map(|one| {
-                let Opened {
+                let stage = std::mem::replace(&mut one.stage, Stage::Closed);
+                let Stage::Opened {
                     closed, failing, ..
-                } = one.opened.take()?;
+                } = stage
+                else {
+                    return None;
+                };
                 let is_too_open = !failing.iter().all(|entry| covers(&closed, entry));
                 is_too_open.then(|| (one.number, hold(one), failing))
             });
         for (fence, question, failing) in Vec::from_iter(again) {
-            self.ask_shards(&pair.log, question, |_, _| {});
-            let (log, lacking) = (pair.log.clone(), failing.iter().cloned().collect());
-            self.effects.push(Effect::Release {
-                log,
-                fence,
-                lacking,
-            });
+            self.ask_shards(&pair.log, question, Pending::Ignored);
+            let opening = Opening::AllBut(failing.iter().cloned().collect());
+            self.effects
+                .push(Effect::Release(pair.log.clone(), fence, opening));
         }
     }
 }

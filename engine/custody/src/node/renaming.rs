@@ -2,6 +2,9 @@
 //! the former one.
 
 use super::Custody;
+use super::departure::AfterTell;
+use super::pending::MembersFor;
+use crate::effects::Member;
 use crate::protocol::{LogId, Notice, Source};
 
 const POLL_MS: u64 = 500;
@@ -18,24 +21,25 @@ pub(super) struct Renaming {
 impl Custody {
     pub(super) fn announce_name_if_due(&mut self) {
         let is_due = |it: &mut Renaming| it.due_ms <= self.now.monotonic_ms;
-        let Some(Renaming { former, .. }) = self.renaming.take_if(is_due) else {
-            return;
-        };
-        self.with_members(|this, members| {
-            let (members, now_ms) = (members.unwrap_or_default(), this.now.monotonic_ms);
-            let is_in_use = members.iter().any(|it| it.is_running && it.name == former);
-            if !is_in_use && members.iter().any(|it| it.is_running) {
-                for log in Vec::<LogId>::from_iter(this.logs.keys().cloned()) {
-                    let [from, to] = [&former, &this.me].map(|node| Source {
-                        node: node.clone(),
-                        log: log.clone(),
-                    });
-                    this.tell_all(Notice::Moved { from, to }, |_, _| {});
-                }
-            } else if !is_in_use || now_ms < this.started.monotonic_ms + IN_USE_MS_MAX {
-                let due_ms = now_ms + POLL_MS;
-                this.renaming = Some(Renaming { former, due_ms });
+        if let Some(Renaming { former, .. }) = self.renaming.take_if(is_due) {
+            self.list_members(MembersFor::Renaming(former));
+        }
+    }
+
+    pub(super) fn announce_name(&mut self, former: String, members: &[Member]) {
+        let now_ms = self.now.monotonic_ms;
+        let is_in_use = members.iter().any(|it| it.is_running && it.name == former);
+        if !is_in_use && members.iter().any(|it| it.is_running) {
+            for log in Vec::<LogId>::from_iter(self.logs.keys().cloned()) {
+                let [from, to] = [&former, &self.me].map(|node| Source {
+                    node: node.clone(),
+                    log: log.clone(),
+                });
+                self.tell_all(Notice::Moved { from, to }, AfterTell::Nothing);
             }
-        });
+        } else if !is_in_use || now_ms < self.started.monotonic_ms + IN_USE_MS_MAX {
+            let due_ms = now_ms + POLL_MS;
+            self.renaming = Some(Renaming { former, due_ms });
+        }
     }
 }

@@ -2,8 +2,9 @@
 //! gone without ending theirs.
 
 use super::Custody;
+use super::pending::{MembersFor, Pending};
 use crate::arrivals::RECENT_MS;
-use crate::effects::{Effect, Reply};
+use crate::effects::{Effect, Member, Reply};
 use crate::protocol::{Notice, Question};
 use ringscrape_aggregation::Takeovers;
 use ringscrape_cluster::member::JobId;
@@ -317,29 +318,28 @@ impl Custody {
         (results.former).retain(|_, (left_ms, _)| *left_ms > now.unix_ms - REMEMBERED_MS);
         (results.idle).retain(|_, left_ms| *left_ms > now.unix_ms - REMEMBERED_MS);
         results.poll_ms = results.has_to_poll().then_some(now.monotonic_ms + POLL_MS);
-        self.with_members(|this, members| {
-            let Some(members) = members else {
-                return;
-            };
-            let runs = |name: &String| members.iter().any(|it| it.is_running && it.name == *name);
-            this.results.unanswering.retain(|name, _| runs(name));
-            this.ask_idle_if_due();
-            let unanswering = this.results.unanswering.clone();
-            let runs = |name: &String| runs(name) && !unanswering.contains_key(name);
-            let heard_ms = this.now.unix_ms - SILENT_MS;
-            for (name, (left_ms, is_running)) in &mut this.results.former {
-                if std::mem::replace(is_running, runs(name)) && !*is_running {
-                    let told_ms = this.results.told_ms.remove(name);
-                    let last_ms = told_ms.filter(|at_ms| (at_ms - heard_ms).abs() < ASK_MS);
-                    *left_ms = last_ms.unwrap_or(heard_ms).max(*left_ms);
-                }
+        self.list_members(MembersFor::Results);
+    }
+
+    pub(super) fn review_former(&mut self, members: &[Member]) {
+        let runs = |name: &String| members.iter().any(|it| it.is_running && it.name == *name);
+        self.results.unanswering.retain(|name, _| runs(name));
+        self.ask_idle_if_due();
+        let unanswering = self.results.unanswering.clone();
+        let runs = |name: &String| runs(name) && !unanswering.contains_key(name);
+        let heard_ms = self.now.unix_ms - SILENT_MS;
+        for (name, (left_ms, is_running)) in &mut self.results.former {
+            if std::mem::replace(is_running, runs(name)) && !*is_running {
+                let told_ms = self.results.told_ms.remove(name);
+                let last_ms = told_ms.filter(|at_ms| (at_ms - heard_ms).abs() < ASK_MS);
+                *left_ms = last_ms.unwrap_or(heard_ms).max(*left_ms);
             }
-            let silent = Vec::from_iter(this.results.idle.extract_if(.., |name, _| !runs(name)));
-            for (name, left_ms) in silent {
-                let heard_ms = *unanswering.get(&name).unwrap_or(&heard_ms);
-                this.end_results_unless_running(name, left_ms.max(heard_ms));
-            }
-        });
+        }
+        let silent = Vec::from_iter(self.results.idle.extract_if(.., |name, _| !runs(name)));
+        for (name, left_ms) in silent {
+            let heard_ms = *unanswering.get(&name).unwrap_or(&heard_ms);
+            self.end_results_unless_running(name, left_ms.max(heard_ms));
+        }
     }
 
     /// Most nodes announce their stop before they are asked.
@@ -355,14 +355,17 @@ impl Custody {
         for node in nodes {
             let asked = node.clone();
             let effect = |ticket| Effect::AskPeer(ticket, asked, Question::MovedLogs);
-            self.cause(effect, move |this, reply| {
-                if !matches!(reply, Reply::Failed) {
-                    this.results.unanswering.remove(&node);
-                } else if this.results.idle.contains_key(&node) {
-                    let answered_ms = now_ms - ASK_MS - POLL_MS as i64;
-                    this.results.unanswering.entry(node).or_insert(answered_ms);
-                }
-            });
+            let asked_ms = now_ms;
+            self.cause(effect, Pending::Idle { node, asked_ms });
+        }
+    }
+
+    pub(super) fn on_idle_reply(&mut self, node: String, asked_ms: i64, reply: &Reply) {
+        if !matches!(reply, Reply::Failed) {
+            self.results.unanswering.remove(&node);
+        } else if self.results.idle.contains_key(&node) {
+            let answered_ms = asked_ms - ASK_MS - POLL_MS as i64;
+            self.results.unanswering.entry(node).or_insert(answered_ms);
         }
     }
 
@@ -370,12 +373,14 @@ impl Custody {
     fn end_results_unless_running(&mut self, node: String, left_ms: i64) {
         let asked = node.clone();
         let effect = |ticket| Effect::AskPeer(ticket, asked, Question::Notices);
-        self.cause(effect, move |this, reply| {
-            if matches!(reply, Reply::Failed) && !this.results.owners.contains(&node) {
-                this.results.former.insert(node.clone(), (left_ms, false));
-                this.results.poll_ms.get_or_insert(this.now.monotonic_ms);
-                this.hold_for_node(this.results.ending_keys.clone(), (node, left_ms));
-            }
-        });
+        self.cause(effect, Pending::Unheard { node, left_ms });
+    }
+
+    pub(super) fn on_unheard_reply(&mut self, node: String, left_ms: i64, reply: &Reply) {
+        if matches!(reply, Reply::Failed) && !self.results.owners.contains(&node) {
+            self.results.former.insert(node.clone(), (left_ms, false));
+            self.results.poll_ms.get_or_insert(self.now.monotonic_ms);
+            self.hold_for_node(self.results.ending_keys.clone(), (node, left_ms));
+        }
     }
 }

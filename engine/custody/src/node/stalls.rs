@@ -3,10 +3,12 @@
 //! Time counts only while this node could send and the holder does not advance. Opening a fence at
 //! any other time brings no sample sooner, and has the older ones refused.
 
+use super::pending::Pending;
 use super::{Custody, Log, OWN, Pair};
 use crate::effects::{Effect, Note, Reply, ShardQuestion, ShardState, Ticket};
+use crate::fences::Stage;
 use crate::marks::time_of;
-use crate::protocol::{LogId, Mark, Progress, Question, split_lacking};
+use crate::protocol::{LogId, Mark, Progress, split_lacking};
 use crate::receivers;
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -77,9 +79,11 @@ impl Log {
     fn earliest_fence_ms(&self, identity: &str) -> Option<u64> {
         let stalls = self.inquiries.values().flat_map(|one| &one.stalls);
         let answered = stalls.filter(|(_, one)| one.is_for(identity) && !one.is_given_up());
-        let silent = self.fences.iter().filter(|one| {
-            let mut closed = one.opened.iter().flat_map(|it| it.closed.iter());
-            closed.any(|entry| split_lacking(entry).0 == identity)
+        let silent = self.fences.iter().filter(|one| match &one.stage {
+            Stage::Opened { closed, .. } => closed
+                .iter()
+                .any(|entry| split_lacking(entry).0 == identity),
+            Stage::Closed | Stage::OnTrial { .. } => false,
         });
         let ids = answered
             .map(|((id, _), _)| *id)
@@ -105,25 +109,21 @@ impl Custody {
     }
 
     /// Counts the time since the last review against the holder, if it is to blame.
-    pub(super) fn review(&mut self, pair: Pair) {
-        let question = Question::Progress(pair.source.log.clone());
-        self.ask(pair, question, |this, pair, reply| {
-            let theirs = match reply {
-                Reply::Progress(all) => all,
-                _ => BTreeMap::new(),
-            };
-            let before_ms = this.now.unix_ms.saturating_sub_unsigned(REVIEW_MS);
-            this.ask_shards(
-                &OWN,
-                ShardQuestion::Behind(before_ms),
-                move |this, reply| {
-                    if let Reply::ShardStates(shards) = reply {
-                        this.count_stalls(&pair, &theirs, &shards);
-                    }
-                    this.conclude(pair);
-                },
-            );
-        });
+    pub(super) fn review(&mut self, pair: Pair, theirs: BTreeMap<String, Progress>) {
+        let question = ShardQuestion::Behind(self.now.unix_ms.saturating_sub_unsigned(REVIEW_MS));
+        self.ask_shards(&OWN, question, Pending::Review(pair, theirs));
+    }
+
+    pub(super) fn on_review_states(
+        &mut self,
+        pair: Pair,
+        theirs: &BTreeMap<String, Progress>,
+        reply: Reply,
+    ) {
+        if let Reply::ShardStates(shards) = reply {
+            self.count_stalls(&pair, theirs, &shards);
+        }
+        self.conclude(pair);
     }
 
     fn count_stalls(&mut self, pair: &Pair, all: &BTreeMap<String, Progress>, own: &[ShardState]) {
@@ -152,31 +152,27 @@ impl Custody {
         }
     }
 
-    pub(super) fn answer_progress(&mut self, ticket: Ticket, id: LogId) -> Ticket {
-        let question = ShardQuestion::Behind(i64::MIN);
-        self.ask_shards(&id.clone(), question, move |this, reply| {
-            let (Some(log), Reply::ShardStates(shards)) = (this.logs.get(&id), reply) else {
-                return this.finish(ticket, Reply::Failed);
+    pub(super) fn finish_progress(&mut self, ticket: Ticket, id: &LogId, reply: Reply) {
+        let (Some(log), Reply::ShardStates(shards)) = (self.logs.get(id), reply) else {
+            return self.finish(ticket, Reply::Failed);
+        };
+        let queues = shards.iter().flat_map(|one| &one.endpoints);
+        let since_ms = self.now.unix_ms.saturating_sub_unsigned(REVIEW_MS);
+        let progress = |identity: &String| {
+            let own = queues.clone().filter(|one| one.identity == *identity);
+            let oldest = (own.clone()).filter_map(|one| one.stats.timestamp_ms_oldest_pending);
+            let progress = Progress {
+                oldest_ms: oldest.min(),
+                is_put_off: own.clone().any(|one| receivers::is_put_off(one, since_ms)),
+                fence_ms: log.earliest_fence_ms(identity),
             };
-            let queues = shards.iter().flat_map(|one| &one.endpoints);
-            let since_ms = this.now.unix_ms.saturating_sub_unsigned(REVIEW_MS);
-            let progress = |identity: &String| {
-                let own = queues.clone().filter(|one| one.identity == *identity);
-                let oldest = (own.clone()).filter_map(|one| one.stats.timestamp_ms_oldest_pending);
-                let progress = Progress {
-                    oldest_ms: oldest.min(),
-                    is_put_off: own.clone().any(|one| receivers::is_put_off(one, since_ms)),
-                    fence_ms: log.earliest_fence_ms(identity),
-                };
-                (identity.clone(), progress)
-            };
-            let unsent = queues
-                .clone()
-                .filter(|one| !one.is_drained || log.earliest_fence_ms(&one.identity).is_some());
-            let unsent = BTreeSet::from_iter(unsent.map(|one| &one.identity));
-            let all = unsent.into_iter().map(progress).collect();
-            this.finish(ticket, Reply::Progress(all));
-        });
-        ticket
+            (identity.clone(), progress)
+        };
+        let unsent = queues
+            .clone()
+            .filter(|one| !one.is_drained || log.earliest_fence_ms(&one.identity).is_some());
+        let unsent = BTreeSet::from_iter(unsent.map(|one| &one.identity));
+        let all = unsent.into_iter().map(progress).collect();
+        self.finish(ticket, Reply::Progress(all));
     }
 }

@@ -1,6 +1,7 @@
 //! Takes the handovers of other nodes, and forwards those whose targets have gone elsewhere.
 
 use super::Custody;
+use super::pending::Pending;
 use super::unclaimed::{Batch, last_owners};
 use crate::catalog::{Catalog, Scrapes, keys};
 use crate::effects::{Effect, Reply, ShardNews, Ticket};
@@ -57,12 +58,12 @@ impl Custody {
                 let ticket = self.ticket();
                 tickets.push(ticket);
                 batch.may_forward = true;
-                self.borrow(batch, move |this| this.finish(ticket, Reply::Done));
+                self.borrow(batch, Some(ticket));
             }
             Passage::Forward { .. } => {
                 let mut owners = jobs.owners(&batch.scrapes, view).into_iter();
                 (batch.scrapes).retain(|_| !matches!(owners.next(), Some(Owner::Node(_))));
-                self.borrow(batch, |_| {});
+                self.borrow(batch, None);
             }
             Passage::PassOn { .. } => {
                 let owners = last_owners(&batch.scrapes, jobs, timeline, now);
@@ -125,16 +126,16 @@ impl Custody {
             let to = owner.to_owned();
             let (from, id) = (batch.from.clone(), batch.id);
             let (passage, bytes) = (Passage::Forward { from, id }, encode(&scrapes));
-            self.cause(
-                |it| Effect::Deliver(it, owner.into(), passage, bytes),
-                move |this, reply| {
-                    // Late 0.1.0 takes only direct handovers. It then waits for this node's log,
-                    // which waits for the previous owner's.
-                    if matches!(reply, Reply::Unsupported) {
-                        this.hand_over(&to, scrapes, this.now);
-                    }
-                },
-            );
+            let effect = |ticket| Effect::Deliver(ticket, owner.into(), passage, bytes);
+            self.cause(effect, Pending::Forward { to, scrapes });
+        }
+    }
+
+    /// Late 0.1.0 takes only direct handovers. It then waits for this node's log, which waits for
+    /// the previous owner's.
+    pub(super) fn on_forwarded(&mut self, to: &str, scrapes: Scrapes, reply: &Reply) {
+        if matches!(reply, Reply::Unsupported) {
+            self.hand_over(to, scrapes, self.now);
         }
     }
 }

@@ -2,7 +2,7 @@
 //! simulator tests them together.
 
 use super::*;
-use crate::effects::{Member, ShardState};
+use crate::effects::{Member, Opening, ShardState};
 use crate::manifest::Manifest;
 use crate::protocol::Question;
 use ringscrape_config::Config;
@@ -98,7 +98,7 @@ impl Cluster {
 
     fn hand_over(&mut self, from: &'static str, to: &str, target: u64) {
         if self.nodes.contains_key(from) {
-            self.with(from, |custody, _| custody.mark_end(target, |_| {}));
+            self.with(from, |custody, _| custody.end_probation(false));
         }
         self.run(0);
         let source = Source::own_log_of(from);
@@ -160,7 +160,7 @@ impl Cluster {
         let node = self.nodes.get_mut(name).unwrap();
         Some(match effect {
             Effect::AskShards(ticket, _, question) => (ticket, node.ask_shard(question)),
-            Effect::Release { fence, lacking, .. } if lacking.is_empty() => {
+            Effect::Release(_, fence, Opening::Whole) => {
                 node.queue.let_go(fence, &[]);
                 return None;
             }
@@ -213,8 +213,8 @@ impl Cluster {
                 node.is_discarded = true;
                 (ticket, Reply::Positions(vec![node.end.0]))
             }
-            Effect::Release { lacking, .. } => {
-                node.lacking = lacking.to_vec();
+            Effect::Release(_, _, opening) => {
+                node.lacking = opening.lacking().to_vec();
                 return None;
             }
             Effect::Abandon(_) | Effect::Note(_) => return None,

@@ -4,15 +4,18 @@
 //! of them, so they then wait for all. Finding out which case it is takes a moment, during which a
 //! gate holds them back.
 
+use super::asking::AfterInherit;
+use super::pending::{MembersFor, Pending};
 use super::{Custody, OWN};
 use crate::arrivals::{Assigned, Peers, RECENT_MS, Unannounced};
-use crate::effects::{Effect, Reply, ShardQuestion};
-use crate::fences::{Fence, Place, Targets};
+use crate::effects::{Effect, Member, Opening, Reply, ShardQuestion};
+use crate::fences::{Basis, Fence, Place, Targets};
 use crate::marks::{id_at, number_of};
 use crate::protocol::{LogId, Notice, Source};
 use crate::receivers::{self, USUAL_LAG_MS};
 use ringscrape_cluster::{Now, Timeline};
 use ringscrape_remote_write::internal::EVERY_TARGET;
+use ringscrape_wal::scrape::Position;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
@@ -26,7 +29,44 @@ const STARVED_MS: u64 = 5_000;
 /// Logs, each with how many ms ago its holder last had targets.
 pub(super) type Logs = BTreeMap<Source, u64>;
 
-type WithLogs = Box<dyn FnOnce(&mut Custody, Logs) + Send>;
+/// A gate that is to be replaced by fences.
+#[derive(Debug)]
+pub(super) struct Gate {
+    number: u64,
+    /// The id of those fences.
+    id: u64,
+    found: Unannounced,
+}
+
+/// The logs for which the moved targets of a gate wait, beside those of their recent owners.
+#[derive(Debug, Clone, Copy)]
+pub(super) enum Scope {
+    None,
+    /// All, if there are signs of backlogs.
+    Backlogs,
+    /// All that this node knows.
+    Known,
+    /// All, after it has asked its peers for those that have moved.
+    All,
+    /// The adopted ones among these.
+    Adopted,
+}
+
+/// What a list of logs is needed for.
+#[derive(Debug)]
+pub(super) enum LogsFor {
+    Gate(Gate, Arc<[Position]>),
+    /// The same, for the adopted logs alone.
+    AdoptedGate(Gate, Arc<[Position]>),
+    /// The probation of these kept targets is over, whose gate has this number.
+    Kept(u64, Place, Vec<u64>),
+    /// These fences have waited for this node, which has crashed.
+    Crash(String, BTreeSet<(LogId, Place, Targets)>),
+    /// These guesses were made behind a partition.
+    Reunion(BTreeSet<(Place, Targets)>),
+    /// These peers need fences at the foundings of a log.
+    Newcomers(LogId, Peers, Vec<Place>),
+}
 
 /// The gate of a node that has resumed after a crash.
 pub(super) struct Probation {
@@ -46,7 +86,7 @@ fn all_targets() -> Unannounced {
 impl Custody {
     /// Sets the owners of all targets. Call `assign` next, with the changes that follow from them.
     pub fn set_timeline(&mut self, timeline: Arc<Timeline>, now: Now) {
-        self.inherit_notices(|_| {});
+        self.inherit_notices(AfterInherit::Nothing);
         self.rejoin(timeline.view_at(now.unix_ms), now);
         let known = self.peers(now);
         let is_first_owner = self.arrivals.set_timeline(timeline.clone(), now.unix_ms);
@@ -101,7 +141,7 @@ impl Custody {
     pub fn follow_all(&mut self, now: Now) {
         self.now = now;
         self.own().gates_for_all += 1;
-        self.close_gate(all_targets(), Self::with_all_logs);
+        self.close_gate(all_targets(), Scope::Known);
     }
 
     /// Makes all new samples wait for the logs that have been adopted. Any of them may have what
@@ -109,13 +149,7 @@ impl Custody {
     pub fn follow_moved(&mut self, now: Now) {
         self.now = now;
         self.own().gates_for_all += 1;
-        self.close_gate(all_targets(), |this, then| {
-            let with_adopted = |this: &mut Self, mut logs: Logs| {
-                logs.retain(|source, _| source.log.is_some());
-                then(this, logs);
-            };
-            this.inherit_notices(|this| this.with_all_logs(with_adopted));
-        });
+        self.close_gate(all_targets(), Scope::Adopted);
     }
 
     /// Records that this node has kept the targets of its crashed run. Peers may be taking them
@@ -131,15 +165,15 @@ impl Custody {
             from,
         };
         self.own().gates_for_all += 1;
-        self.ask_shards(&OWN, hold, move |this, reply| {
-            this.end_probation(false);
-            let until_ms = now.monotonic_ms + PROBATION_MS;
-            let place = (id_at(now.unix_ms), this.positions_in(reply));
-            this.probation = Some(Probation {
-                fence,
-                place,
-                until_ms,
-            });
+        self.ask_shards(&OWN, hold, Pending::Probation(fence, now));
+    }
+
+    pub(super) fn begin_probation(&mut self, fence: u64, resumed: Now, reply: Reply) {
+        self.end_probation(false);
+        self.probation = Some(Probation {
+            fence,
+            place: (id_at(resumed.unix_ms), self.positions_in(reply)),
+            until_ms: resumed.monotonic_ms + PROBATION_MS,
         });
     }
 
@@ -162,7 +196,12 @@ impl Custody {
         } else if !self.kept.is_empty() && self.probation_of_kept.is_none() {
             self.hold_kept(place.clone(), until_ms);
         }
-        self.with_all_logs(move |this, logs| this.replace_gate(fence, place, all_targets(), logs));
+        let gate = Gate {
+            number: fence,
+            id: place.0,
+            found: all_targets(),
+        };
+        self.list_all_logs(LogsFor::Gate(gate, place.1));
     }
 
     fn hold_kept(&mut self, place: Place, until_ms: u64) {
@@ -172,7 +211,7 @@ impl Custody {
             targets: self.by_shard(&Vec::from_iter(self.kept.iter().copied())),
             from: Some(place.1.clone()),
         };
-        self.ask_shards(&OWN, hold, |_, _| {});
+        self.ask_shards(&OWN, hold, Pending::Ignored);
         self.probation_of_kept = Some(Probation {
             fence,
             place,
@@ -186,21 +225,15 @@ impl Custody {
         {
             let place = (id_at(self.now.unix_ms), over.place.1);
             let kept = Vec::from_iter(std::mem::take(&mut self.kept));
-            self.with_all_logs(move |this, logs| {
-                // They are no guesses, since a handover would cover only the later records.
-                for log in logs.into_iter().filter(|_| !kept.is_empty()) {
-                    this.close_at(&OWN, &place, log, this.by_shard(&kept), false);
-                }
-                this.replace_gate(over.fence, place, Unannounced::default(), Logs::new());
-            });
+            self.list_all_logs(LogsFor::Kept(over.fence, place, kept));
         }
         if (self.probation.as_ref()).is_some_and(|one| one.until_ms <= self.now.monotonic_ms) {
             self.end_probation(true);
         }
         let found = self.arrivals.take_due(self.now.unix_ms);
         match found.moved.is_empty() {
-            true => self.close_gate(found, |this, then| then(this, Logs::new())),
-            false => self.close_gate(found, Self::with_backlogs),
+            true => self.close_gate(found, Scope::None),
+            false => self.close_gate(found, Scope::Backlogs),
         }
     }
 
@@ -210,7 +243,7 @@ impl Custody {
             by_owner: [(node, (until_ms, keys.clone()))].into(),
             moved: keys,
         };
-        self.close_gate(found, Self::with_backlogs);
+        self.close_gate(found, Scope::Backlogs);
     }
 
     /// Makes these targets wait for what `node` has logged so far, unless it does not answer.
@@ -219,7 +252,7 @@ impl Custody {
             by_owner: [(node, (0, keys))].into(),
             ..Unannounced::default()
         };
-        self.close_gate(found, |this, then| then(this, Logs::new()));
+        self.close_gate(found, Scope::None);
     }
 
     pub(super) fn hold_for_all_logs(&mut self, moved: Vec<u64>) {
@@ -227,13 +260,10 @@ impl Custody {
             moved,
             ..Unannounced::default()
         };
-        self.close_gate(found, |this, then| {
-            this.inherit_notices(|this| this.with_all_logs(then))
-        });
+        self.close_gate(found, Scope::All);
     }
 
-    /// `with_logs` finds those that the moved targets wait for.
-    fn close_gate(&mut self, found: Unannounced, with_logs: fn(&mut Self, WithLogs)) {
+    fn close_gate(&mut self, found: Unannounced, scope: Scope) {
         let owned = found.by_owner.values().flat_map(|(_, keys)| keys);
         let keys = Vec::from_iter(BTreeSet::from_iter(owned.chain(&found.moved).copied()));
         if keys.is_empty() {
@@ -246,14 +276,69 @@ impl Custody {
             targets,
             from,
         };
-        self.ask_shards(&OWN, hold, move |this, reply| {
-            let place = (id, this.positions_in(reply));
-            if this.first_fences == Some(id) {
-                this.note_founding(place.clone());
+        let gate = Gate {
+            number: fence,
+            id,
+            found,
+        };
+        self.ask_shards(&OWN, hold, Pending::Gate(gate, scope));
+    }
+
+    pub(super) fn on_gate_closed(&mut self, gate: Gate, scope: Scope, reply: Reply) {
+        let from = self.positions_in(reply);
+        if self.first_fences == Some(gate.id) {
+            self.note_founding((gate.id, from.clone()));
+        }
+        match scope {
+            Scope::None => self.use_logs(LogsFor::Gate(gate, from), Logs::new()),
+            Scope::Backlogs => self.list_backlogs(LogsFor::Gate(gate, from)),
+            Scope::Known => self.list_all_logs(LogsFor::Gate(gate, from)),
+            Scope::All => self.inherit_notices(AfterInherit::List(LogsFor::Gate(gate, from))),
+            Scope::Adopted => {
+                self.inherit_notices(AfterInherit::List(LogsFor::AdoptedGate(gate, from)))
             }
-            let replace = move |this: &mut Self, logs| this.replace_gate(fence, place, found, logs);
-            with_logs(this, Box::new(replace));
-        });
+        }
+    }
+
+    pub(super) fn use_logs(&mut self, purpose: LogsFor, mut logs: Logs) {
+        match purpose {
+            LogsFor::Gate(gate, from) => {
+                self.replace_gate(gate.number, (gate.id, from), gate.found, logs);
+            }
+            LogsFor::AdoptedGate(gate, from) => {
+                logs.retain(|source, _| source.log.is_some());
+                self.use_logs(LogsFor::Gate(gate, from), logs);
+            }
+            LogsFor::Kept(gate, place, kept) => {
+                // They are no guesses, since a handover would cover only the later records.
+                for log in logs.into_iter().filter(|_| !kept.is_empty()) {
+                    self.close_at(&OWN, &place, log, self.by_shard(&kept), Basis::Known);
+                }
+                self.replace_gate(gate, place, Unannounced::default(), Logs::new());
+            }
+            LogsFor::Crash(node, links) => {
+                logs.insert(Source::own_log_of(&self.me), 0);
+                for log in logs.into_iter().filter(|(log, _)| log.node != node) {
+                    for (id, place, targets) in &links {
+                        if (&log.0.node, &log.0.log) != (&self.me, id) {
+                            self.close_at(id, place, log.clone(), targets.clone(), Basis::Known);
+                        }
+                    }
+                }
+                self.treat_as_crashed(&node);
+            }
+            LogsFor::Reunion(guesses) => {
+                for (place, targets) in guesses {
+                    for log in logs.clone() {
+                        self.close_at(&OWN, &place, log, targets.clone(), Basis::Guess);
+                    }
+                }
+            }
+            LogsFor::Newcomers(id, peers, places) => {
+                logs.retain(|log, _| peers.contains_key(&log.node));
+                self.close_all_at(&id, &places, &logs);
+            }
+        }
     }
 
     /// Closes a fence for each recent owner and for each of the `others`, and opens the gate.
@@ -268,49 +353,38 @@ impl Custody {
             let may_be_unaware =
                 !others.is_empty() && log.1 < USUAL_WAIT_MS && self.arrivals.is_staying(&node);
             let (count, until_ms) = (self.own().fences.len(), self.now.monotonic_ms + STARVED_MS);
-            self.close_at(&OWN, &place, log, self.by_shard(&keys), false);
+            self.close_at(&OWN, &place, log, self.by_shard(&keys), Basis::Known);
             if may_be_unaware && let Some(fence) = self.own().fences.get_mut(count) {
                 fence.unaware_until_ms = until_ms;
             }
         }
         let moved = self.by_shard(&found.moved);
-        (others.into_iter()).for_each(|log| self.close_at(&OWN, &place, log, moved.clone(), true));
-        self.effects.push(Effect::Release {
-            log: OWN,
-            fence: gate,
-            lacking: Arc::default(),
-        });
+        (others.into_iter())
+            .for_each(|log| self.close_at(&OWN, &place, log, moved.clone(), Basis::Guess));
+        self.effects
+            .push(Effect::Release(OWN, gate, Opening::Whole));
     }
 
     /// Makes the targets that wait for the crashed `node` wait for all logs that it may have been
     /// waiting for in turn.
-    pub(super) fn wait_past(&mut self, node: &str, then: impl FnOnce(&mut Self) + Send + 'static) {
+    pub(super) fn wait_past(&mut self, node: &str) {
         let is_link = |one: &&Fence| {
-            one.source.node == node && !one.is_after_crash && !one.is_guess && !one.is_for_all()
+            one.source.node == node
+                && !one.holder.has_crashed()
+                && !one.is_guess()
+                && !one.is_for_all()
         };
         let links = self.logs.iter().flat_map(|(id, log)| {
             let own = log.fences.iter().filter(is_link);
             own.filter_map(|it| Some((id.clone(), (it.id, it.from.clone()?), it.targets.clone())))
         });
-        let (links, node) = (BTreeSet::from_iter(links), node.to_owned());
-        let with_logs: fn(&mut Self, WithLogs) = match links.last() {
-            None => return then(self),
-            Some((None, ..)) => Self::with_backlogs,
+        let links = BTreeSet::from_iter(links);
+        match links.last() {
+            None => self.treat_as_crashed(node),
+            Some((None, ..)) => self.list_backlogs(LogsFor::Crash(node.to_owned(), links)),
             // An adopted log is itself a sign of backlogs.
-            Some(_) => Self::with_all_logs,
-        };
-        let close = move |this: &mut Self, mut logs: Logs| {
-            logs.insert(Source::own_log_of(&this.me), 0);
-            for log in logs.into_iter().filter(|(log, _)| log.node != node) {
-                for (id, place, targets) in &links {
-                    if (&log.0.node, &log.0.log) != (&this.me, id) {
-                        this.close_at(id, place, log.clone(), targets.clone(), false);
-                    }
-                }
-            }
-            then(this);
-        };
-        with_logs(self, Box::new(close));
+            Some(_) => self.list_all_logs(LogsFor::Crash(node.to_owned(), links)),
+        }
     }
 
     /// Records that the cluster has taken this node for dead. The targets that it took over behind
@@ -321,18 +395,11 @@ impl Custody {
         let all = self.logs.values_mut().flat_map(|log| &mut log.fences);
         all.for_each(|one| one.allow_for_start(now));
         self.catch_up_ms = self.catch_up_ms.map(|_| 0);
-        let guesses = self.logs[&OWN].fences.iter().filter(|one| one.is_guess);
+        let guesses = self.logs[&OWN].fences.iter().filter(|one| one.is_guess());
         let guesses =
             guesses.filter_map(|it| Some(((it.id, it.from.clone()?), it.targets.clone())));
-        let guesses = BTreeSet::from_iter(guesses);
-        let close = move |this: &mut Self, logs: Logs| {
-            for (place, targets) in guesses {
-                for log in logs.clone() {
-                    this.close_at(&OWN, &place, log, targets.clone(), true);
-                }
-            }
-        };
-        self.inherit_notices(|this| this.with_all_logs(close));
+        let then = LogsFor::Reunion(guesses.collect());
+        self.inherit_notices(AfterInherit::List(then));
     }
 
     pub(super) fn close_at(
@@ -341,19 +408,20 @@ impl Custody {
         place: &Place,
         log: (Source, u64),
         targets: Targets,
-        is_guess: bool,
+        basis: Basis,
     ) {
         // Otherwise each crash during an outage would multiply the fences.
         let is_same = |one: &Fence| {
             (one.id, &one.source, &one.targets) == (place.0, &log.0, &targets)
                 && one.from.as_ref() == Some(&place.1)
-                && (is_guess || !one.is_guess)
+                && (basis == Basis::Guess || !one.is_guess())
         };
         if (self.logs.get(id)).is_none_or(|log| log.fences.iter().any(is_same)) {
             return;
         }
         let mut fence = self.new_fence(log.0, place.0, targets);
-        (fence.from, fence.is_guess) = (Some(place.1.clone()), is_guess);
+        fence.from = Some(place.1.clone());
+        fence.basis = basis;
         // The log may have moved since the time of the place, without this node hearing of it.
         let has_moved = |(at_ms, notice): &(i64, Notice)| {
             *at_ms > fence.since_ms()
@@ -363,53 +431,54 @@ impl Custody {
             fence.source_since_ms = fence.source_since_ms.min(fence.since_ms());
         }
         fence.set_unheard_for(log.1, self.now);
-        self.close(id, fence, |_, _| {});
+        self.close(id, fence);
     }
 
-    /// Calls `then` with all logs if there are signs of backlogs, and otherwise with none.
-    fn with_backlogs(&mut self, then: impl FnOnce(&mut Self, Logs) + Send + 'static) {
-        let (now, since_ms) = (self.now, self.now.unix_ms - RECENT_MS);
-        let question = ShardQuestion::Behind(now.unix_ms - USUAL_LAG_MS);
-        self.ask_shards(&OWN, question, move |this, reply| {
-            let is_slow = |one: &Fence| !one.is_after_crash && one.age_ms(now) > USUAL_WAIT_MS;
-            let is_troubled = this.troubled_ms > Some(since_ms)
-                || this.minority.has_seen_backlogs(now.monotonic_ms)
-                || this.logs[&OWN].fences.iter().any(is_slow)
-                || matches!(reply, Reply::ShardStates(it) if receivers::has_trouble(&it, since_ms));
-            match is_troubled {
-                true => this.with_all_logs(then),
-                false => then(this, Logs::new()),
-            }
-        });
+    /// Lists all logs if there are signs of backlogs, and otherwise none.
+    fn list_backlogs(&mut self, then: LogsFor) {
+        let question = ShardQuestion::Behind(self.now.unix_ms - USUAL_LAG_MS);
+        self.ask_shards(&OWN, question, Pending::Backlogs(self.now, then));
     }
 
-    /// Calls `then` with the logs of the running and the recent peers, and the known adopted logs.
-    pub(super) fn with_all_logs(&mut self, then: impl FnOnce(&mut Self, Logs) + Send + 'static) {
-        self.with_members(|this, members| {
-            let mut peers = this.peers(this.now);
-            let running = members.iter().flatten().filter(|one| one.is_running);
-            // The last owners answer nothing while they stop, and a new node has not seen them own.
-            if this.first_fences > Some(id_at(this.now.unix_ms - USUAL_LAG_MS)) {
-                let has_told = |node: &str| this.notices().any(|(_, it)| it.node() == node);
-                for one in running.clone().filter(|one| !has_told(&one.name)) {
-                    peers.entry(one.name.clone()).or_insert(0);
-                }
+    pub(super) fn on_backlog_states(&mut self, now: Now, then: LogsFor, reply: Reply) {
+        let since_ms = now.unix_ms - RECENT_MS;
+        let is_slow = |one: &Fence| !one.holder.has_crashed() && one.age_ms(now) > USUAL_WAIT_MS;
+        let is_troubled = self.troubled_ms > Some(since_ms)
+            || self.minority.has_seen_backlogs(now.monotonic_ms)
+            || self.logs[&OWN].fences.iter().any(is_slow)
+            || matches!(reply, Reply::ShardStates(it) if receivers::has_trouble(&it, since_ms));
+        match is_troubled {
+            true => self.list_all_logs(then),
+            false => self.use_logs(then, Logs::new()),
+        }
+    }
+
+    pub(super) fn list_all_logs(&mut self, then: LogsFor) {
+        self.list_members(MembersFor::Logs(then));
+    }
+
+    /// The logs of the running and the recent peers, and the known adopted logs.
+    pub(super) fn all_logs(&mut self, members: &[Member]) -> Logs {
+        let mut peers = self.peers(self.now);
+        let running = members.iter().filter(|one| one.is_running);
+        // The last owners answer nothing while they stop, and a new node has not seen them own.
+        if self.first_fences > Some(id_at(self.now.unix_ms - USUAL_LAG_MS)) {
+            let has_told = |node: &str| self.notices().any(|(_, it)| it.node() == node);
+            for one in running.clone().filter(|one| !has_told(&one.name)) {
+                peers.entry(one.name.clone()).or_insert(0);
             }
-            let nodes = running.map(|one| &one.name).chain(peers.keys());
-            let mut logs = BTreeSet::from_iter(nodes.map(|node| Source::own_log_of(node)));
-            for (_, notice) in this.notices() {
-                if let Notice::Moved { from, to } = notice {
-                    logs.retain(|one| one.log.is_none() || one != from);
-                    logs.extend(to.log.is_some().then(|| to.clone()));
-                }
+        }
+        let nodes = running.map(|one| &one.name).chain(peers.keys());
+        let mut logs = BTreeSet::from_iter(nodes.map(|node| Source::own_log_of(node)));
+        for (_, notice) in self.notices() {
+            if let Notice::Moved { from, to } = notice {
+                logs.retain(|one| one.log.is_none() || one != from);
+                logs.extend(to.log.is_some().then(|| to.clone()));
             }
-            logs.extend(this.all_fences().map(|one| one.source.clone()));
-            logs.remove(&Source::own_log_of(&this.me));
-            let ago_ms = |log: &Source| peers.get(&log.node).copied().unwrap_or(u64::MAX);
-            then(
-                this,
-                logs.iter().map(|it| (it.clone(), ago_ms(it))).collect(),
-            );
-        });
+        }
+        logs.extend(self.all_fences().map(|one| one.source.clone()));
+        logs.remove(&Source::own_log_of(&self.me));
+        let ago_ms = |log: &Source| peers.get(&log.node).copied().unwrap_or(u64::MAX);
+        logs.iter().map(|it| (it.clone(), ago_ms(it))).collect()
     }
 }

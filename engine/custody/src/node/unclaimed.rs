@@ -6,8 +6,9 @@
 //! found it becomes its owner, and that node counts the scrapes that were missed meanwhile.
 
 use super::Custody;
+use super::pending::{MembersFor, Pending};
 use crate::catalog::{Catalog, Lent, Scrapes, keys, keys_and_jobs};
-use crate::effects::{Effect, Reply, ShardNews};
+use crate::effects::{Effect, Member, Reply, ShardNews, Ticket};
 use crate::protocol::{Passage, Source};
 use ringscrape_aggregation::passed_on;
 use ringscrape_cluster::fitness::unclaimed::{
@@ -19,6 +20,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 /// The last scrapes of the unknown targets of one handover. Its times are monotonic.
+#[derive(Debug)]
 pub(super) struct Batch {
     pub(super) from: String,
     pub(super) id: u64,
@@ -38,6 +40,7 @@ pub(super) struct Batch {
 }
 
 /// What a batch needs next, while no message about it is under way.
+#[derive(Debug)]
 enum Stage {
     /// The previous owner has lent these.
     Lent(Vec<Lent>),
@@ -211,25 +214,25 @@ impl Custody {
         }
     }
 
-    /// Asks the previous owner to lend the targets, and goes on when it has answered.
-    pub(super) fn borrow(
-        &mut self,
-        mut batch: Batch,
-        then: impl FnOnce(&mut Self) + Send + 'static,
-    ) {
+    /// Asks the previous owner to lend the targets, and then finishes the `ticket`.
+    pub(super) fn borrow(&mut self, batch: Batch, ticket: Option<Ticket>) {
         if batch.scrapes.is_empty() {
-            return then(self);
+            return self.on_lent(batch, ticket, Reply::Failed);
         }
         let (from, targets) = (batch.from.clone(), keys_and_jobs(&batch.scrapes));
         let effect = |ticket| Effect::Borrow(ticket, from, targets);
-        self.cause(effect, |this, reply| {
-            (batch.has_loans, batch.stage) = match reply {
-                Reply::Lent(lent) => (!lent.is_empty(), Stage::Lent(lent)),
-                _ => (false, Stage::Borrowed),
-            };
-            this.keep_unclaimed(batch);
-            then(this);
-        });
+        self.cause(effect, Pending::Borrow(batch, ticket));
+    }
+
+    pub(super) fn on_lent(&mut self, mut batch: Batch, ticket: Option<Ticket>, reply: Reply) {
+        (batch.has_loans, batch.stage) = match reply {
+            Reply::Lent(lent) => (!lent.is_empty(), Stage::Lent(lent)),
+            _ => (false, Stage::Borrowed),
+        };
+        self.keep_unclaimed(batch);
+        if let Some(ticket) = ticket {
+            self.finish(ticket, Reply::Done);
+        }
     }
 
     /// Counts the slots that have passed before the jobs had the targets.
@@ -254,29 +257,33 @@ impl Custody {
         }
     }
 
-    /// The previous owner may be the late one, so it is asked only about its loans, and only as the
-    /// sole peer.
     pub(super) fn ask_owners_if_due(&mut self) {
         let is_due = |it: &mut Batch| it.due_ms().is_some_and(|at| at <= self.now.monotonic_ms);
-        for mut batch in Vec::from_iter(self.unclaimed.extract_if(.., is_due)) {
-            self.with_members(|this, members| {
-                let running = members.into_iter().flatten().filter(|one| one.is_running);
-                let mut peers = Vec::from_iter(running.map(|one| one.name));
-                if peers.len() > 1 || !batch.has_loans {
-                    peers.retain(|name| *name != batch.from);
-                }
-                peers.truncate(PEERS_MAX);
-                let targets = keys_and_jobs(&batch.scrapes);
-                let effect = |ticket| Effect::AskOwners(ticket, peers, targets);
-                this.cause(effect, |this, reply| {
-                    batch.stage = Stage::Answered(match reply {
-                        Reply::Owners(answers) => answers,
-                        _ => vec![Vec::new()],
-                    });
-                    this.keep_unclaimed(batch);
-                });
-            });
+        for batch in Vec::from_iter(self.unclaimed.extract_if(.., is_due)) {
+            self.list_members(MembersFor::Owners(batch));
         }
+    }
+
+    /// The previous owner may be the late one, so it is asked only about its loans, and only as the
+    /// sole peer.
+    pub(super) fn ask_owners(&mut self, batch: Batch, members: &[Member]) {
+        let running = members.iter().filter(|one| one.is_running);
+        let mut peers = Vec::from_iter(running.map(|one| one.name.clone()));
+        if peers.len() > 1 || !batch.has_loans {
+            peers.retain(|name| *name != batch.from);
+        }
+        peers.truncate(PEERS_MAX);
+        let targets = keys_and_jobs(&batch.scrapes);
+        let effect = |ticket| Effect::AskOwners(ticket, peers, targets);
+        self.cause(effect, Pending::Owners(batch));
+    }
+
+    pub(super) fn on_owners(&mut self, mut batch: Batch, reply: Reply) {
+        batch.stage = Stage::Answered(match reply {
+            Reply::Owners(answers) => answers,
+            _ => vec![Vec::new()],
+        });
+        self.keep_unclaimed(batch);
     }
 
     /// Marks the batch's targets as stale, passes them to their owners, or leaves them in it.
@@ -352,12 +359,14 @@ impl Custody {
         let (id, unsent_in) = (batch.id, Some(Source::own_log_of(&self.me)));
         let passage = Passage::PassOn { id, unsent_in };
         let effect = |ticket| Effect::Deliver(ticket, owner.into(), passage, encode(&passed));
-        self.cause(effect, |this, reply| {
-            let is_recent = this.now.monotonic_ms < kept.arrived_ms + KEPT_MS_MAX;
-            if matches!(reply, Reply::Undelivered(_)) && is_recent {
-                this.keep_unclaimed(kept);
-            }
-        });
+        self.cause(effect, Pending::PassOn(kept));
+    }
+
+    pub(super) fn on_passed_on(&mut self, batch: Batch, reply: &Reply) {
+        let is_recent = self.now.monotonic_ms < batch.arrived_ms + KEPT_MS_MAX;
+        if matches!(reply, Reply::Undelivered(_)) && is_recent {
+            self.keep_unclaimed(batch);
+        }
     }
 
     /// A handover from an older release does not say which endpoints get the series, so they are

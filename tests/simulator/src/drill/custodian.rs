@@ -232,11 +232,9 @@ impl Drill {
                 let reply = open.and_then(|open| open.answer(&question, &is_here, self.now_ms));
                 return Some((ticket, reply.unwrap_or(Reply::Failed)));
             }
-            Effect::Release {
-                log,
-                fence,
-                lacking,
-            } => (node.logs.get_mut(&log)?).release(fence, &lacking, self.now_ms),
+            Effect::Release(log, fence, opening) => {
+                (node.logs.get_mut(&log)?).release(fence, &opening.lacking(), self.now_ms)
+            }
             Effect::AskPeer(ticket, peer, question) => {
                 let input = Input::Question(Some((me, ticket)), question);
                 self.ask(id, &peer, (ticket, Reply::Failed), input);
@@ -368,11 +366,8 @@ impl Drill {
                 id: as_id,
                 ..
             } => self.note(id, format_args!("copies {log:?} to {node} as {as_id}")),
-            Effect::Release {
-                log,
-                fence,
-                lacking,
-            } => {
+            Effect::Release(log, fence, opening) => {
+                let lacking = &opening.lacking();
                 let node = &mut self.nodes[id];
                 if node.errands.told.insert(*fence, lacking.clone()).as_ref() != Some(lacking) {
                     self.note(

@@ -307,11 +307,8 @@ impl Custodian {
                 return None;
             }
             Effect::Discard(ticket, log) => (ticket, Box::pin(mover().discard(log))),
-            Effect::Release {
-                log,
-                fence: handover,
-                lacking,
-            } => {
+            Effect::Release(log, handover, opening) => {
+                let lacking = opening.lacking();
                 let release = move || Message::Release {
                     handover,
                     lacking: lacking.clone(),

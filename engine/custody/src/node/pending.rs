@@ -1,0 +1,219 @@
+//! Names what each unanswered effect is for, and goes on with that when its reply comes.
+
+use super::Custody;
+use super::Pair;
+use super::asking::{NoticeSearch, NoticesFor, Round, Silent};
+use super::departure::{AfterTell, Departure, Move};
+use super::founding::StartFor;
+use super::handing::Handover;
+use super::unannounced::{Gate, LogsFor, Scope};
+use super::unclaimed::Batch;
+use crate::catalog::Scrapes;
+use crate::effects::{Member, Reply, ShardState, Ticket};
+use crate::fences::SavedFences;
+use crate::protocol::{LogId, Mark, Notice, Outcome, Progress, Source};
+use ringscrape_cluster::Now;
+use std::collections::{BTreeMap, BTreeSet};
+
+/// An effect that awaits its reply.
+#[derive(Debug)]
+pub(super) enum Pending {
+    /// Nothing depends on the reply.
+    Ignored,
+    /// Where the log ends at the start of this run.
+    RunStart(Now),
+    Members(MembersFor),
+    Save(LogId, SavedFences, Vec<AfterSave>),
+
+    /// Where the log ends before this handover is sent.
+    HandoverMark(Handover),
+    Handover(Handover),
+    Forward {
+        to: String,
+        scrapes: Scrapes,
+    },
+    /// The ticket is that of the handover that brought the targets.
+    Borrow(Batch, Option<Ticket>),
+    Owners(Batch),
+    PassOn(Batch),
+
+    /// Where the fence with this number stands.
+    Hold(LogId, u64, AfterSave),
+    /// Where the gate with this number stands, which was closed at this time.
+    Probation(u64, Now),
+    Gate(Gate, Scope),
+    /// The shards' states at this time, which may show backlogs.
+    Backlogs(Now, LogsFor),
+    /// The shards' states, which show whether anything since a founding has been sent.
+    Start {
+        log: LogId,
+        since_ms: i64,
+        was_unsent: bool,
+        then: StartFor,
+    },
+    /// What is behind this time when the node loses its quorum.
+    Isolation(i64),
+
+    Round(Pair, Round),
+    /// The shards' states, against which the holder's progress is judged.
+    Review(Pair, BTreeMap<String, Progress>),
+    /// The states of the shards of a log whose holder is silent.
+    LogStates(Silent),
+    /// Those of the node's own shards, which are added to those of an adopted log.
+    OwnStates(Silent, Vec<ShardState>),
+    Notices(NoticeSearch),
+    PutOff,
+
+    AnswerMarks(Ticket, LogId, Vec<u64>),
+    AnswerLacking(Ticket, LogId, Vec<Mark>),
+    AnswerProgress(Ticket, LogId),
+    AnswerPutOff {
+        ticket: Ticket,
+        logs_left: Vec<LogId>,
+        found: Vec<Outcome>,
+    },
+
+    Copy {
+        moving: Move,
+        to: Source,
+        may_keep: bool,
+        peers_left: Vec<(String, bool)>,
+    },
+    /// A notice is told. `needed` are the nodes that must confirm it, if they are known.
+    Tell {
+        needed: Option<BTreeSet<String>>,
+        then: AfterTell,
+    },
+    SaveMoves(Move, Source),
+    Discard(Departure, Source),
+
+    /// Whether a node without targets still answers.
+    Idle {
+        node: String,
+        asked_ms: i64,
+    },
+    /// Whether a node that gossip no longer hears still answers.
+    Unheard {
+        node: String,
+        left_ms: i64,
+    },
+}
+
+/// What the list of members is needed for.
+#[derive(Debug)]
+pub(super) enum MembersFor {
+    Logs(LogsFor),
+    Notices(NoticesFor),
+    /// To learn whether a holder that was declared dead has joined again.
+    Return(Pair),
+    Owners(Batch),
+    Offer(Move),
+    Tell(Notice, AfterTell),
+    /// To learn whether this former name is still in use.
+    Renaming(String),
+    Results,
+}
+
+/// What follows once a log's fences are saved, or saving them has failed.
+#[derive(Debug)]
+pub(super) enum AfterSave {
+    Nothing,
+    /// Confirm the handover that has closed the fence with this number.
+    Confirm(Ticket, u64),
+    Offer(Move, Vec<(String, bool)>),
+    MoveNext(Departure),
+}
+
+impl Custody {
+    pub(super) fn resume(&mut self, pending: Pending, reply: Reply) {
+        match pending {
+            Pending::Ignored => {}
+            Pending::RunStart(now) => self.record_run_start(now, reply),
+            Pending::Members(purpose) => match reply {
+                Reply::Members(members) => self.use_members(purpose, Some(members)),
+                _ => self.use_members(purpose, None),
+            },
+            Pending::Save(log, fences, waiting) => self.on_saved(&log, fences, waiting, &reply),
+            Pending::HandoverMark(handover) => self.on_handover_marked(handover, reply),
+            Pending::Handover(handover) => self.on_handed_over(handover, reply),
+            Pending::Forward { to, scrapes } => self.on_forwarded(&to, scrapes, &reply),
+            Pending::Borrow(batch, ticket) => self.on_lent(batch, ticket, reply),
+            Pending::Owners(batch) => self.on_owners(batch, reply),
+            Pending::PassOn(batch) => self.on_passed_on(batch, &reply),
+            Pending::Hold(log, number, then) => self.on_held(&log, number, then, reply),
+            Pending::Probation(fence, now) => self.begin_probation(fence, now, reply),
+            Pending::Gate(gate, scope) => self.on_gate_closed(gate, scope, reply),
+            Pending::Backlogs(now, then) => self.on_backlog_states(now, then, reply),
+            Pending::Start {
+                log,
+                since_ms,
+                was_unsent,
+                then,
+            } => {
+                let is_unsent = self.is_start_unsent(since_ms, reply).unwrap_or(was_unsent);
+                self.use_start(log, is_unsent, then);
+            }
+            Pending::Isolation(before_ms) => self.note_backlogs_at_isolation(before_ms, reply),
+            Pending::Round(pair, round) => self.on_round(pair, round, reply),
+            Pending::Review(pair, theirs) => self.on_review_states(pair, &theirs, reply),
+            Pending::LogStates(silent) => self.on_log_states(silent, reply),
+            Pending::OwnStates(silent, states) => self.on_own_states(silent, states, reply),
+            Pending::Notices(search) => self.on_notices(search, reply),
+            Pending::PutOff => self.on_put_off(reply),
+            Pending::AnswerMarks(ticket, log, ids) => self.finish_marks(ticket, &log, ids, reply),
+            Pending::AnswerLacking(ticket, log, marks) => {
+                self.finish_lacking(ticket, &log, &marks, reply);
+            }
+            Pending::AnswerProgress(ticket, log) => self.finish_progress(ticket, &log, reply),
+            Pending::AnswerPutOff {
+                ticket,
+                logs_left,
+                mut found,
+            } => {
+                found.extend(self.outcomes_in(reply));
+                self.answer_put_off(ticket, logs_left, found);
+            }
+            Pending::Copy {
+                moving,
+                to,
+                may_keep,
+                peers_left,
+            } => {
+                self.on_copied(moving, to, may_keep, peers_left, &reply);
+            }
+            Pending::Tell { needed, then } => self.on_told(needed, then, reply),
+            Pending::SaveMoves(moving, to) => self.on_moves_saved(moving, to, &reply),
+            Pending::Discard(departure, to) => self.on_discarded(departure, to, reply),
+            Pending::Idle { node, asked_ms } => self.on_idle_reply(node, asked_ms, &reply),
+            Pending::Unheard { node, left_ms } => self.on_unheard_reply(node, left_ms, &reply),
+        }
+    }
+
+    /// `members` is `None` if the gossip thread has not answered.
+    fn use_members(&mut self, purpose: MembersFor, members: Option<Vec<Member>>) {
+        let known = members.as_deref().unwrap_or_default();
+        match purpose {
+            MembersFor::Logs(then) => {
+                let logs = self.all_logs(known);
+                self.use_logs(then, logs);
+            }
+            MembersFor::Notices(then) => self.search_notices(members, then),
+            MembersFor::Return(pair) => self.ask_if_back(pair, known),
+            MembersFor::Owners(batch) => self.ask_owners(batch, known),
+            MembersFor::Offer(moving) => self.choose_adopters(moving, known),
+            MembersFor::Tell(notice, then) => self.tell_members(notice, members, then),
+            MembersFor::Renaming(former) => self.announce_name(former, known),
+            MembersFor::Results if members.is_some() => self.review_former(known),
+            MembersFor::Results => {}
+        }
+    }
+
+    pub(super) fn after_save(&mut self, then: AfterSave, is_saved: bool) {
+        match then {
+            AfterSave::Nothing => {}
+            AfterSave::Confirm(ticket, number) => self.confirm(ticket, number, is_saved),
+            AfterSave::Offer(moving, peers) => self.offer(moving, peers),
+            AfterSave::MoveNext(departure) => self.move_next(departure),
+        }
+    }
+}
