@@ -160,6 +160,10 @@ impl Arrivals {
         self.peers.remove(node);
     }
 
+    pub(crate) fn timeline(&self) -> Option<Arc<Timeline>> {
+        self.timeline.clone()
+    }
+
     /// Whether a node has targets in the last view that is agreed.
     pub(crate) fn is_staying(&self, node: &str) -> bool {
         (self.timeline.iter()).any(|it| it.view_at(i64::MAX).index_of(node).is_some())

@@ -3,6 +3,7 @@
 use crate::catalog::{Lent, Scrapes};
 use crate::fences::{SavedFences, Targets};
 use crate::protocol::{LogId, Mark, MovedLog, Notice, Outcome, Passage, Progress, Question};
+use crate::watch::Status;
 use ringscrape_cluster::fitness::unclaimed::Owner;
 use ringscrape_config::Destination;
 use ringscrape_remote_write::internal::QueueState;
@@ -35,6 +36,8 @@ pub enum Effect {
     Settle,
     /// Ask the node of this name, which passes the question to `Custody::answer`.
     AskPeer(Ticket, String, Question),
+    /// Close the stream of the `AskPeer` with this ticket. That still needs its reply.
+    Withdraw(Ticket),
     /// Send `Question::Hear` to all these nodes, without waiting for one after the other. `Told`.
     Tell(Ticket, Vec<String>, Notice),
     /// List the other members, in random order. `Members`.
@@ -173,6 +176,7 @@ pub enum Reply {
     Members(Vec<Member>),
     /// The nodes that have confirmed a notice.
     Told(BTreeSet<String>),
+    Status(Status),
     Marks(Vec<Mark>),
     /// By mark.
     Lacking(Vec<Vec<String>>),

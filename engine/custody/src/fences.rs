@@ -1,10 +1,10 @@
-//! Defines a fence, which makes targets wait for another log, and how fences are saved.
+//! Defines how a fence makes targets wait for another log, and how such waits are saved.
 
 use crate::marks::{id_at, number_of, time_of};
 use crate::protocol::{Mark, Notice, Source};
 use ringscrape_assignment::shard_of;
 use ringscrape_cluster::Now;
-use ringscrape_remote_write::internal::EVERY_TARGET;
+use ringscrape_remote_write::internal::{Asker, EVERY_TARGET};
 use ringscrape_wal::scrape::Position;
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
@@ -13,6 +13,8 @@ use std::sync::Arc;
 /// How long a holder that has crashed is waited for in any case. A supervisor restarts a process in
 /// less, and it then sends the last seconds of its log.
 pub(crate) const PATIENCE_MS: u64 = 30_000;
+/// How long any other silent holder is waited for: about the time that a machine needs to restart.
+pub(crate) const SILENCE_MS_MAX: u64 = 5 * 60_000;
 /// A holder that has not answered for this long is given up even during an outage.
 pub(crate) const GONE_MS: i64 = 7 * 24 * 3_600_000;
 /// How long a holder that runs may take to answer.
@@ -37,9 +39,12 @@ pub(crate) fn by_shard(keys: &[u64], shard_count: usize) -> Targets {
     targets.into_iter().map(Arc::from).collect()
 }
 
-/// Holds back the records of some targets until another log has been sent up to a mark.
+/// Keeps a fence closed until another log has been sent up to a mark. The waits of one fence have
+/// the same number, id, targets and position.
 #[derive(Debug)]
-pub(crate) struct Fence {
+pub(crate) struct Wait {
+    /// Tells it from all other waits of this run.
+    pub(crate) serial: u64,
     /// Names the fence in messages to the shards.
     pub(crate) number: u64,
     pub(crate) targets: Targets,
@@ -64,6 +69,7 @@ pub(crate) struct Fence {
     pub(crate) unanswered_since_ms: Option<i64>,
     /// This time and the following ones are monotonic.
     pub(crate) closed_ms: u64,
+    /// When the holder last answered, unless it still does.
     pub(crate) answered_ms: u64,
     /// Until then a crashed holder is waited for even if the receivers work.
     pub(crate) patient_until_ms: u64,
@@ -71,11 +77,13 @@ pub(crate) struct Fence {
     pub(crate) unaware_until_ms: u64,
 }
 
-/// What has become of a fence's holder since its last answer.
+/// What is known of the holder of an awaited log.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Holder {
-    /// Nothing, as far as is known.
-    Running,
+    /// It has answered, and no watch has failed since.
+    Answering,
+    /// It has not answered yet, or no longer does.
+    Silent,
     /// It has stopped with the log on its disk, and is expected back.
     Stopped,
     /// It has crashed, or may have.
@@ -90,7 +98,7 @@ impl Holder {
         match (has_crashed, is_expected_back) {
             (true, _) => Self::Crashed { is_expected_back },
             (false, true) => Self::Stopped,
-            (false, false) => Self::Running,
+            (false, false) => Self::Silent,
         }
     }
 
@@ -106,10 +114,6 @@ impl Holder {
                     is_expected_back: true
                 }
         )
-    }
-
-    pub(crate) fn crash(&mut self) {
-        *self = Self::new(true, self.is_expected_back());
     }
 }
 
@@ -140,7 +144,7 @@ pub(crate) enum Stage {
     OnTrial { until_ms: u64 },
 }
 
-impl Fence {
+impl Wait {
     pub(crate) fn new(
         serial: u64,
         (source, id): (Source, u64),
@@ -148,6 +152,7 @@ impl Fence {
         now: Now,
     ) -> Self {
         Self {
+            serial,
             number: number_of(id, serial),
             targets,
             from: None,
@@ -156,7 +161,7 @@ impl Fence {
             id,
             mark: None,
             marked_ms: None,
-            holder: Holder::Running,
+            holder: Holder::Silent,
             basis: Basis::Known,
             stage: Stage::Closed,
             goes_by_tenant: false,
@@ -171,7 +176,7 @@ impl Fence {
     /// Treats the holder as having crashed this long ago, until it answers.
     pub(crate) fn set_unheard_for(&mut self, ago_ms: u64, now: Now) {
         let left_ms = PATIENCE_MS.saturating_sub(ago_ms).max(ANSWER_MS);
-        self.holder.crash();
+        self.note_crash(now);
         self.patient_until_ms = now.monotonic_ms + left_ms;
     }
 
@@ -205,17 +210,47 @@ impl Fence {
     }
 
     pub(crate) fn silent_ms(&self, now: Now) -> u64 {
-        now.monotonic_ms.saturating_sub(self.answered_ms)
+        match self.holder {
+            Holder::Answering => 0,
+            _ => now.monotonic_ms.saturating_sub(self.answered_ms),
+        }
     }
 
     pub(crate) fn age_ms(&self, now: Now) -> u64 {
         now.monotonic_ms.saturating_sub(self.closed_ms)
     }
 
-    pub(crate) fn note_answer(&mut self, at_ms: u64) {
-        (self.answered_ms, self.unanswered_since_ms) = (at_ms, None);
-        self.patient_until_ms = at_ms + PATIENCE_MS;
-        self.holder = Holder::Running;
+    pub(crate) fn note_answer(&mut self) {
+        self.holder = Holder::Answering;
+        self.unanswered_since_ms = None;
+    }
+
+    /// Begins the time limits, unless they are running.
+    pub(crate) fn fall_silent(&mut self, now: Now) {
+        if self.holder == Holder::Answering {
+            self.holder = Holder::Silent;
+            self.answered_ms = now.monotonic_ms;
+            self.patient_until_ms = now.monotonic_ms + PATIENCE_MS;
+        }
+    }
+
+    pub(crate) fn note_crash(&mut self, now: Now) {
+        self.fall_silent(now);
+        self.holder = Holder::new(true, self.holder.is_expected_back());
+    }
+
+    /// When the holder has been silent for long enough. `None` while it answers.
+    pub(crate) fn limit_ms(&self) -> Option<u64> {
+        match self.holder {
+            Holder::Answering => None,
+            Holder::Crashed { .. } => Some(self.patient_until_ms),
+            Holder::Silent | Holder::Stopped => Some(self.answered_ms + SILENCE_MS_MAX),
+        }
+    }
+
+    pub(crate) fn is_overdue(&self, now: Now) -> bool {
+        self.limit_ms()
+            .is_some_and(|at_ms| at_ms <= now.monotonic_ms)
     }
 
     /// Whether it matters what became of a log at `at_ms`. A later fence is for the log of the
@@ -233,8 +268,8 @@ impl Fence {
 
     /// Takes note of that. Returns whether nothing is left to wait for.
     pub(crate) fn hear(&mut self, notice: &Notice, at_ms: i64, now: Now) -> bool {
+        self.fall_silent(now);
         match notice {
-            _ if !self.is_changed_by(notice, at_ms) => {}
             Notice::Left { .. } => return true,
             Notice::Stays { .. } => self.holder = Holder::new(self.holder.has_crashed(), true),
             Notice::Moved { to, .. } => {
@@ -250,7 +285,7 @@ impl Fence {
     }
 }
 
-/// The content of `handovers.json`: a log's fences, by the node that they wait for.
+/// The content of `handovers.json`: the waits of a log's fences, by the node that they are for.
 ///
 /// A founding is the key `founded ID SEGMENT:OFFSET ...`. It has no fences, so 0.1.1 ignores it.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
@@ -331,78 +366,82 @@ impl SavedFences {
         found.map(|(node, _)| node.as_str())
     }
 
-    /// Whether those of the `fences` that wait for `source` are saved as they are.
-    pub(crate) fn is_current_for(&self, source: &Source, fences: &[Fence]) -> bool {
+    /// Whether all `waits` for `source` are saved as they are.
+    pub(crate) fn is_current_for(&self, source: &Source, waits: &[Wait]) -> bool {
         let saved = self.0.get(&source.node).into_iter().flatten();
-        let present = Self::of(fences.iter().filter(|one| one.source == *source));
+        let present = Self::of(waits);
         (saved.filter(|one| one.log == source.log)).eq(present.0.values().flatten())
     }
 
     /// Leaves out the fences whose position is not known yet.
-    pub(crate) fn of<'a>(fences: impl IntoIterator<Item = &'a Fence>) -> Self {
+    pub(crate) fn of<'a>(waits: impl IntoIterator<Item = &'a Wait>) -> Self {
         let mut file = Self::default();
-        for fence in fences {
-            let Some(from) = &fence.from else {
+        for wait in waits {
+            let Some(from) = &wait.from else {
                 continue;
             };
             // The number of shards may have changed while the fence was being closed.
-            let targets = match fence.targets.len() == from.len() {
-                true => fence.targets.clone(),
-                false => by_shard(&Vec::from_iter(fence.keys()), from.len()),
+            let targets = match wait.targets.len() == from.len() {
+                true => wait.targets.clone(),
+                false => by_shard(&Vec::from_iter(wait.keys()), from.len()),
             };
             let part = |(targets, from): (&Arc<[u64]>, &Position)| Part {
                 targets: targets.clone(),
                 segment: from.segment,
                 offset: from.offset,
             };
-            (file.0.entry(fence.source.node.clone()).or_default()).push(Saved {
-                id: fence.id,
-                mark: fence.mark.clone(),
+            (file.0.entry(wait.source.node.clone()).or_default()).push(Saved {
+                id: wait.id,
+                mark: wait.mark.clone(),
                 parts: targets.iter().zip(&**from).map(part).collect(),
-                log: fence.source.log.clone(),
-                is_after_crash: fence.holder.has_crashed(),
-                since_ms: Some(fence.source_since_ms),
-                goes_by_tenant: fence.goes_by_tenant,
-                is_undated: fence.number < number_of(id_at(1), 0),
-                unanswered_since_ms: fence.unanswered_since_ms,
+                log: wait.source.log.clone(),
+                is_after_crash: wait.holder.has_crashed(),
+                since_ms: Some(wait.source_since_ms),
+                goes_by_tenant: wait.goes_by_tenant,
+                is_undated: wait.number < number_of(id_at(1), 0),
+                unanswered_since_ms: wait.unanswered_since_ms,
             });
         }
         file
     }
 
-    pub(crate) fn restore(self, mut number: impl FnMut() -> u64, now: Now) -> Vec<Fence> {
-        let mut fences = Vec::new();
+    /// Equal entries for several logs become the waits of one fence.
+    pub(crate) fn restore(self, mut number: impl FnMut() -> u64, now: Now) -> Vec<Wait> {
+        let (mut waits, mut numbers) = (Vec::new(), BTreeMap::new());
         for (node, all) in self.0 {
             for saved in all {
                 let (node, log, parts) = (node.clone(), saved.log, saved.parts.iter());
                 let targets = parts.clone().map(|part| part.targets.clone()).collect();
-                let mut fence = Fence {
+                let mut wait = Wait {
                     from: Some((parts.map(|it| Position::new(it.segment, it.offset))).collect()),
                     mark: saved.mark,
                     goes_by_tenant: saved.goes_by_tenant,
                     unanswered_since_ms: saved.unanswered_since_ms,
                     source_since_ms: saved.since_ms.unwrap_or(now.unix_ms),
-                    ..Fence::new(number(), (Source { node, log }, saved.id), targets, now)
+                    ..Wait::new(number(), (Source { node, log }, saved.id), targets, now)
                 };
                 // The wait for a silent holder must not begin anew with each restart or move.
                 let silent_ms = saved.unanswered_since_ms.map(|it| now.unix_ms.abs_diff(it));
                 let silent_ms = silent_ms.unwrap_or(0).min(PATIENCE_MS - ANSWER_MS);
-                fence.answered_ms = fence.answered_ms.saturating_sub(silent_ms);
-                fence.patient_until_ms -= silent_ms;
+                wait.answered_ms = wait.answered_ms.saturating_sub(silent_ms);
+                wait.patient_until_ms -= silent_ms;
                 // An older release's id has no time. Once the awaited log has moved, `since_ms` is
                 // too late for one, so the fence counts as earlier than all others.
-                let is_dated = fence.source.log.is_none() && !saved.is_undated;
+                let is_dated = wait.source.log.is_none() && !saved.is_undated;
                 let closed_ms = saved.since_ms.filter(|_| is_dated);
-                if let (None, Some(closed_ms)) = (time_of(fence.id), closed_ms) {
-                    fence.number = number_of(id_at(closed_ms), number());
+                if let (None, Some(closed_ms)) = (time_of(wait.id), closed_ms) {
+                    wait.number = number_of(id_at(closed_ms), number());
                 }
                 if saved.is_after_crash {
-                    fence.set_unheard_for(now.unix_ms.abs_diff(fence.source_since_ms), now);
+                    wait.set_unheard_for(now.unix_ms.abs_diff(wait.source_since_ms), now);
                 }
-                fences.push(fence);
+                let time = wait.number >> Asker::SERIAL_BITS;
+                let same = (time, wait.id, wait.from.clone(), wait.targets.clone());
+                wait.number = *numbers.entry(same).or_insert(wait.number);
+                waits.push(wait);
             }
         }
-        fences
+        waits
     }
 }
 
@@ -419,11 +458,11 @@ mod tests {
             monotonic_ms: 0,
         };
         for (marked_ms, is_kept) in [(1, true), (3, false)] {
-            let mut fence = Fence::new(1, (from.clone(), 7), by_shard(&[1], 1), now);
-            (fence.mark, fence.marked_ms) = (Some(Mark::new(7, &[])), Some(marked_ms));
+            let mut wait = Wait::new(1, (from.clone(), 7), by_shard(&[1], 1), now);
+            (wait.mark, wait.marked_ms) = (Some(Mark::new(7, &[])), Some(marked_ms));
             let (from, to) = (from.clone(), to.clone());
-            fence.hear(&Notice::Moved { from, to }, 2, now);
-            assert_eq!(fence.mark.is_some(), is_kept);
+            wait.hear(&Notice::Moved { from, to }, 2, now);
+            assert_eq!(wait.mark.is_some(), is_kept);
         }
     }
 
@@ -448,10 +487,10 @@ mod tests {
             {"id": 8, "mark": null, "parts": [], "log": "b", "since_ms": 1800000050000}]}"#;
         let mut saved: SavedFences = serde_json::from_str(file).unwrap();
         for _restart in 0..2 {
-            let fences = saved.restore(|| 1, now);
+            let waits = saved.restore(|| 1, now);
             let asker = awaited_below(id_at(1_800_000_000_000));
-            assert_eq!(fences.iter().filter(|one| one.number < asker).count(), 2);
-            saved = SavedFences::of(&fences);
+            assert_eq!(waits.iter().filter(|one| one.number < asker).count(), 2);
+            saved = SavedFences::of(&waits);
         }
     }
 }

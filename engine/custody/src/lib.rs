@@ -4,9 +4,10 @@
 //! carries out the [`Effect`]s in their order, and passes each outcome to [`Custody::reply`]. The
 //! engine and the simulator are such callers. `engine/docs/protocols.md` explains the ideas.
 //!
-//! A *fence* holds back new samples until another log has been sent up to a *mark*. The node that
-//! has that log is its *holder*. An endpoint *lacks* the records that have not been sent to it. A
-//! *gate* is a provisional fence, which stands until it is known which logs to wait for.
+//! A *fence* holds back new samples until other logs have been sent up to a *mark*, and has a
+//! *wait* for each of them. The node that has such a log is its *holder*. An endpoint *lacks* the
+//! records that have not been sent to it. A *gate* is a provisional fence, which stands until it is
+//! known which logs to wait for.
 //!
 //! The crate is internal: none of its items is promised to other programs.
 
@@ -24,6 +25,8 @@ mod receivers;
 mod relay;
 mod rules;
 mod run;
+mod waits;
+mod watch;
 mod whereabouts;
 
 pub use arrivals::{Assigned, Peers};
@@ -40,3 +43,4 @@ pub use protocol::{
 pub use receivers::is_waiting_futile;
 pub use relay::Way;
 pub use run::{Run, SavedRun};
+pub use watch::{LogStatus, Status, Watch, Watched};

@@ -1,5 +1,6 @@
 //! Defines what nodes ask and tell each other about their logs.
 
+use crate::watch::Watch;
 use ringscrape_wal::scrape::Position;
 use serde::{Deserialize, Serialize};
 
@@ -24,7 +25,7 @@ impl Source {
 }
 
 /// A position in a log. A fence waits for all records before it.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct Mark {
     /// The id of that fence.
     pub id: u64,
@@ -36,6 +37,11 @@ impl Mark {
     pub(crate) fn new(id: u64, ends: &[Position]) -> Self {
         let ends = ends.iter().map(|end| (end.segment, end.offset)).collect();
         Self { id, ends }
+    }
+
+    /// Whether its fence was closed before this time, as far as its id tells.
+    pub fn is_before(&self, at_ms: i64) -> bool {
+        crate::marks::time_of(self.id) < Some(at_ms.unsigned_abs())
     }
 
     pub(crate) fn positions(&self) -> Vec<Position> {
@@ -136,18 +142,21 @@ impl From<Outcome> for String {
 /// A message to another node. Each variant names the [`Reply`](crate::Reply) that it gets.
 #[derive(Debug, Clone, PartialEq)]
 pub enum Question {
+    /// How far are the node's logs sent? `Status`, once there is news. Older releases ask the next
+    /// five questions instead.
+    Watch(Watch),
     /// What are the marks for the fences with these ids? `Marks`, as far as known, or `Sent`.
     Marks(LogId, Vec<u64>),
     /// Which endpoints and tenants lack records before each mark? `Lacking`, or `Sent`.
     Lacking(LogId, Vec<Mark>),
     /// Is the log being sent, and if not, why? `Progress`.
     Progress(LogId),
-    /// For which endpoints and tenants does any of its logs get 429 or 5xx? `PutOff`.
-    PutOff,
     /// Which logs has the node given away? `MovedLogs`.
     MovedLogs,
     /// Which of its endpoints may have other identities on other nodes? `Destinations`.
     Destinations,
+    /// For which endpoints and tenants does any of its logs get 429 or 5xx? `PutOff`.
+    PutOff,
     /// Which notices has it heard lately? `Notices`.
     Notices,
     /// The notice of a stopping node. `Done`.

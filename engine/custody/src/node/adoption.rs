@@ -150,7 +150,7 @@ impl Custody {
         (one.stage, one.bytes) = (Stage::Sending, bytes);
         let is_kept = |since_ms| now.monotonic_ms < since_ms + MISSING_MS_MAX;
         // Later owners of its targets wait only for this log, and not for those that it waits for.
-        if has_backlog || !log.fences.is_empty() || one.missing_since_ms.is_some_and(is_kept) {
+        if has_backlog || !log.waits.is_empty() || one.missing_since_ms.is_some_and(is_kept) {
             return false;
         }
         if one.missing_since_ms.is_some() {

@@ -1,14 +1,15 @@
-//! Answers other nodes' questions about the logs on this node.
+//! Answers other nodes' questions about the logs on this node, except for their watches.
 
-use super::Custody;
 use super::adoption::Stage;
-use super::asking::AfterInherit;
+use super::notices::AfterInherit;
 use super::pending::Pending;
+use super::{Custody, Log};
 use crate::effects::{Reply, ShardQuestion, Ticket};
 use crate::marks::is_late;
-use crate::protocol::{LogId, Mark, Notice, Question, Source};
+use crate::protocol::{LogId, Mark, Question};
 use ringscrape_cluster::Now;
 use ringscrape_config::Destination;
+use ringscrape_wal::scrape::Position;
 use std::collections::BTreeSet;
 
 impl Custody {
@@ -17,6 +18,10 @@ impl Custody {
         self.now = now;
         let ticket = self.ticket();
         let reply = match question {
+            Question::Watch(watch) => {
+                self.admit_watch(ticket, watch);
+                return ticket;
+            }
             Question::Marks(log, _) | Question::Lacking(log, _)
                 if let Some(reply) = self.without_shards(&log) =>
             {
@@ -29,9 +34,7 @@ impl Custody {
                 return ticket;
             }
             Question::Lacking(log, marks) => {
-                let own = &self.logs[&log].marks;
-                let asked = |mark: &Mark| (mark.positions(), own.awaited_below(mark.id));
-                let question = ShardQuestion::Lacking(marks.iter().map(asked).collect());
+                let question = self.logs[&log].lacking_question(&marks);
                 self.ask_shards(
                     &log,
                     question,
@@ -53,11 +56,7 @@ impl Custody {
                 return ticket;
             }
             Question::Notices => Reply::Notices(self.notices().cloned().collect()),
-            Question::Destinations => {
-                let mut all = self.destinations.clone();
-                all.retain(Destination::may_have_other_identity);
-                Reply::Destinations(all)
-            }
+            Question::Destinations => Reply::Destinations(self.changing_destinations()),
             Question::Hear(notice) => {
                 self.hear(notice);
                 Reply::Done
@@ -71,23 +70,8 @@ impl Custody {
         ticket
     }
 
-    /// Takes a notice at first hand, so it concerns all present fences, whatever the clocks say.
-    pub(super) fn hear(&mut self, notice: Notice) {
-        self.apply(&notice, i64::MAX);
-        self.results.hear(&notice, &self.me, self.now.unix_ms);
-        if let Notice::Left { node }
-        | Notice::Moved {
-            from: Source { node, log: None },
-            ..
-        } = &notice
-        {
-            self.arrivals.forget_peer(node);
-        }
-        self.whereabouts.hear(notice, self.now.unix_ms);
-    }
-
     /// The reply about a log whose shards cannot be asked.
-    fn without_shards(&self, log: &LogId) -> Option<Reply> {
+    pub(super) fn without_shards(&self, log: &LogId) -> Option<Reply> {
         match self.adoptions.get(log.as_ref()?).map(|one| one.stage) {
             None | Some(Stage::Receiving { .. } | Stage::Sent) => Some(Reply::Sent),
             Some(Stage::Opening) => Some(Reply::Failed),
@@ -95,25 +79,22 @@ impl Custody {
         }
     }
 
+    /// The endpoints that may have other identities on other nodes.
+    pub(super) fn changing_destinations(&self) -> Vec<Destination> {
+        let all = self.destinations.iter().cloned();
+        all.filter(Destination::may_have_other_identity).collect()
+    }
+
     pub(super) fn finish_marks(
         &mut self,
         ticket: Ticket,
         id: &LogId,
-        fences: Vec<u64>,
+        fences: &[u64],
         reply: Reply,
     ) {
-        let now = self.now;
         let reply = match (self.logs.get_mut(id), reply) {
             (Some(log), Reply::Positions(ends)) => {
-                let open = |asker| {
-                    let is_late = is_late(asker, now);
-                    let own = log.fences.iter().filter(|one| one.is_for_all() || is_late);
-                    let starts = own.filter_map(|one| Some((one.id, one.from.as_deref()?)));
-                    // A founding may yet get a fence for the asker.
-                    let foundings = log.foundings.unsent().iter().map(|it| (it.0, &*it.1));
-                    log.marks.open((asker, now), &ends, starts.chain(foundings))
-                };
-                Reply::Marks(fences.into_iter().map(open).collect())
+                Reply::Marks(log.open_marks(fences, &ends, self.now))
             }
             _ => Reply::Failed,
         };
@@ -127,16 +108,64 @@ impl Custody {
         marks: &[Mark],
         reply: Reply,
     ) {
-        let now = self.now;
-        let (Some(log), Reply::ShardsLack(shards)) = (self.logs.get_mut(id), reply) else {
-            return self.finish(ticket, Reply::Failed);
+        let reply = match (self.logs.get_mut(id), reply) {
+            (Some(log), Reply::ShardsLack(shards)) => {
+                Reply::Lacking(log.note_lacking(marks, &shards, self.now))
+            }
+            _ => Reply::Failed,
         };
+        self.finish(ticket, reply);
+    }
+
+    pub(super) fn finish_progress(&mut self, ticket: Ticket, id: &LogId, reply: Reply) {
+        let reply = match (self.logs.get(id), reply) {
+            (Some(log), Reply::ShardStates(shards)) => {
+                Reply::Progress(log.progress(&shards, self.now))
+            }
+            _ => Reply::Failed,
+        };
+        self.finish(ticket, reply);
+    }
+}
+
+impl Log {
+    /// The marks for the fences of another node that have these `ids`.
+    pub(super) fn open_marks(&mut self, ids: &[u64], ends: &[Position], now: Now) -> Vec<Mark> {
+        let open = |&asker| {
+            let is_late = is_late(asker, now);
+            let own = self
+                .waits
+                .iter()
+                .filter(|wait| wait.is_for_all() || is_late);
+            let starts = own.filter_map(|wait| Some((wait.id, wait.from.as_deref()?)));
+            // A founding may yet get a fence for the asker.
+            let foundings = self
+                .foundings
+                .unsent()
+                .iter()
+                .map(|(id, from)| (*id, &**from));
+            self.marks.open((asker, now), ends, starts.chain(foundings))
+        };
+        ids.iter().map(open).collect()
+    }
+
+    pub(super) fn lacking_question(&self, marks: &[Mark]) -> ShardQuestion {
+        let asked = |mark: &Mark| (mark.positions(), self.marks.awaited_below(mark.id));
+        ShardQuestion::Lacking(marks.iter().map(asked).collect())
+    }
+
+    /// Joins the shards' answers to that question, and notes which marks are still awaited.
+    pub(super) fn note_lacking(
+        &mut self,
+        marks: &[Mark],
+        shards: &[Vec<Vec<String>>],
+        now: Now,
+    ) -> Vec<Vec<String>> {
         let of_mark = |(index, mark): (usize, &Mark)| {
             let lacking = BTreeSet::from_iter(shards.iter().flat_map(|shard| &shard[index]));
-            log.marks.set_awaited(mark.id, !lacking.is_empty(), now);
+            self.marks.set_awaited(mark.id, !lacking.is_empty(), now);
             lacking.into_iter().cloned().collect()
         };
-        let lacking = marks.iter().enumerate().map(of_mark).collect();
-        self.finish(ticket, Reply::Lacking(lacking));
+        marks.iter().enumerate().map(of_mark).collect()
     }
 }

@@ -1,10 +1,10 @@
 //! Closes fences: for handovers, and at a node's start.
 
 use super::pending::{AfterSave, Pending};
-use super::{Custody, OWN, hold};
+use super::{Custody, OWN, Pair, hold};
 use crate::arrivals::Peers;
-use crate::effects::{Effect, Reply, Ticket};
-use crate::fences::{Fence, PATIENCE_MS, START_MS, Targets, by_shard};
+use crate::effects::{Effect, Opening, Reply, Ticket};
+use crate::fences::{PATIENCE_MS, START_MS, Targets, Wait, by_shard};
 use crate::marks::{awaited_below, id_at, restart_id, time_of};
 use crate::protocol::{LogId, Source};
 use ringscrape_cluster::{Now, View};
@@ -24,14 +24,15 @@ impl Custody {
     /// Makes all new samples wait for what `peers` have logged before. If they have restarted too,
     /// this node gets their targets without a handover.
     pub(super) fn follow_earlier_runs(&mut self, peers: &Peers) {
-        let targets = self.by_shard(&[EVERY_TARGET]);
+        let (id, targets) = (restart_id(self.now.unix_ms), self.by_shard(&[EVERY_TARGET]));
+        let mut waits = Vec::new();
         for (peer, ago_ms) in peers {
-            let (source, id) = (Source::own_log_of(peer), restart_id(self.now.unix_ms));
-            let mut fence = self.new_fence(source, id, targets.clone());
-            fence.set_unheard_for(*ago_ms, self.now);
-            fence.allow_for_start(self.now);
-            self.close(&OWN, fence);
+            let mut wait = self.new_wait(Source::own_log_of(peer), id, targets.clone());
+            wait.set_unheard_for(*ago_ms, self.now);
+            wait.allow_for_start(self.now);
+            waits.push(wait);
         }
+        self.close_for_all(&OWN, waits, AfterSave::Nothing);
     }
 
     /// A node that returns to a running cluster does not wait for the restart of nodes that have
@@ -41,9 +42,15 @@ impl Custody {
         let is_running = view.members().iter().any(|it| it.stage.from_ms < since_ms);
         if is_running && view.index_of(&self.me).is_none() {
             let id = restart_id(self.started.unix_ms);
-            let own = self.own().fences.iter_mut().filter(|one| one.id == id);
-            let gone = own.filter(|one| view.index_of(&one.source.node).is_none());
-            gone.for_each(|one| one.patient_until_ms = one.closed_ms + START_MS);
+            let own = self.own().waits.iter_mut().filter(|wait| wait.id == id);
+            let mut shortened = Vec::new();
+            for wait in own.filter(|wait| view.index_of(&wait.source.node).is_none()) {
+                let until_ms = wait.closed_ms + START_MS;
+                if std::mem::replace(&mut wait.patient_until_ms, until_ms) != until_ms {
+                    shortened.push(wait.source.node.clone());
+                }
+            }
+            shortened.iter().for_each(|node| self.watch_soon(node));
         }
     }
 
@@ -53,8 +60,8 @@ impl Custody {
         self.now = now;
         for log in Vec::from_iter(self.logs.keys().filter(|id| **id != OWN).cloned()) {
             let (node, targets) = (self.me.clone(), self.by_shard(&[EVERY_TARGET]));
-            let fence = self.new_fence(Source { node, log }, id_at(now.unix_ms), targets);
-            self.close(&OWN, fence);
+            let wait = self.new_wait(Source { node, log }, id_at(now.unix_ms), targets);
+            self.close(&OWN, wait);
         }
     }
 
@@ -70,42 +77,45 @@ impl Custody {
             .saturating_add(1)
             .clamp(now.unix_ms, now.unix_ms + SKEW_MS_MAX);
         self.hold_overlap((&source, id_at(at_ms)), keys, last_ms);
-        let its = self.fences(&OWN).filter(|one| one.source == source);
+        let its = self.own().waits.of_mut(&source).iter_mut();
         its.for_each(|one| one.unaware_until_ms = 0);
         let (ticket, targets) = (self.ticket(), self.by_shard(keys));
-        let fence = self.new_fence(source, id_at(at_ms), targets);
+        let wait = self.new_wait(source, id_at(at_ms), targets);
         self.unconfirmed
             .insert(ticket, now.monotonic_ms + SAVE_MS_MAX);
-        let confirm = AfterSave::Confirm(ticket, fence.number);
-        self.close_then(&OWN, fence, confirm);
+        let confirm = AfterSave::Confirm(ticket, wait.number);
+        self.close_for_all(&OWN, vec![wait], confirm);
         for one in all {
             self.arrivals.note_handover(*one, now.unix_ms);
         }
         // An older guess is for an earlier stay of the targets, which this handover does not cover.
-        let is_recent = |one: &&Fence| one.is_guess() && last_ms < one.since_ms() + SKEW_MS_MAX;
-        let guesses = self.logs[&OWN].fences.iter().filter(is_recent);
+        let is_recent = |one: &&Wait| one.is_guess() && last_ms < one.since_ms() + SKEW_MS_MAX;
+        let guesses = self.logs[&OWN].waits.iter().filter(is_recent);
         let needless = guesses.filter(|one| one.keys().all(|it| self.arrivals.is_handed_over(it)));
-        let needless = BTreeSet::from_iter(needless.map(|one| one.number));
-        self.release(&OWN, |one| needless.contains(&one.number), &[]);
+        let needless = needless.map(|wait| (wait.source.clone(), wait.serial));
+        for (source, serial) in Vec::from_iter(needless) {
+            let pair = Pair { log: OWN, source };
+            self.open(&pair, |wait| wait.serial == serial, &Opening::Whole);
+        }
         ticket
     }
 
     /// Two nodes may both take over from a crashed one, until they agree. The one that gives way
     /// may have made up for a missed slot, so its samples also go before those logged here since.
     fn hold_overlap(&mut self, (source, id): (&Source, u64), keys: &[u64], last_ms: i64) {
-        let is_overlap = |one: &&Fence| {
+        let is_overlap = |one: &&Wait| {
             // A fence that is closed only now may stand at a far older place.
             let age_ms = self.now.unix_ms.abs_diff(one.since_ms());
             let is_new = age_ms < DISAGREED_MS_MAX && one.since_ms() <= last_ms;
-            is_new && one.is_guess() && one.source == *source
+            is_new && one.is_guess()
         };
-        let overlaps = self.logs[&OWN].fences.iter().filter(is_overlap);
+        let overlaps = self.logs[&OWN].waits.of(source).iter().filter(is_overlap);
         let overlaps = overlaps.map(|one| (one.from.clone(), BTreeSet::from_iter(one.keys())));
         for (from, own) in Vec::from_iter(overlaps) {
             let shared = Vec::from_iter(keys.iter().copied().filter(|key| own.contains(key)));
             if !shared.is_empty() {
-                let fence = self.new_fence(source.clone(), id, self.by_shard(&shared));
-                self.close(&OWN, Fence { from, ..fence });
+                let wait = self.new_wait(source.clone(), id, self.by_shard(&shared));
+                self.close(&OWN, Wait { from, ..wait });
             }
         }
     }
@@ -113,10 +123,10 @@ impl Custody {
     /// Confirms the handover that has closed the fence `number`, unless that has been done.
     pub(super) fn confirm(&mut self, ticket: Ticket, number: u64, is_saved: bool) {
         let log = &self.logs[&OWN];
-        let fence = log.fences.iter().find(|one| one.number == number);
+        let wait = log.waits.iter().find(|one| one.number == number);
         debug_assert!(
             !is_saved
-                || (fence.zip(log.saved.as_ref())).is_none_or(|(fence, file)| file.has(fence.id)),
+                || (wait.zip(log.saved.as_ref())).is_none_or(|(wait, file)| file.has(wait.id)),
             "BUG: a handover is confirmed before its fence is saved"
         );
         if self.unconfirmed.remove(&ticket).is_some() {
@@ -138,34 +148,38 @@ impl Custody {
         by_shard(keys, self.shard_count)
     }
 
-    pub(super) fn new_fence(&mut self, source: Source, id: u64, targets: Targets) -> Fence {
-        let fence = Fence::new(self.number(), (source, id), targets, self.now);
+    pub(super) fn new_wait(&mut self, source: Source, id: u64, targets: Targets) -> Wait {
+        let wait = Wait::new(self.number(), (source, id), targets, self.now);
         assert!(
-            time_of(id).is_none() || fence.number >= awaited_below(id),
+            time_of(id).is_none() || wait.number >= awaited_below(id),
             "BUG: a fence would wait for one that is not older"
         );
-        fence
+        wait
     }
 
-    /// Closes a new fence in a log, and saves it.
-    pub(super) fn close(&mut self, id: &LogId, fence: Fence) {
-        self.close_then(id, fence, AfterSave::Nothing);
+    /// Closes a new fence with this one wait in a log, and saves it.
+    pub(super) fn close(&mut self, id: &LogId, wait: Wait) {
+        self.close_for_all(id, vec![wait], AfterSave::Nothing);
     }
 
-    fn close_then(&mut self, id: &LogId, fence: Fence, then: AfterSave) {
-        let Some(log) = self.logs.get_mut(id) else {
+    /// The same for one fence that has all these `waits`.
+    pub(super) fn close_for_all(&mut self, id: &LogId, waits: Vec<Wait>, then: AfterSave) {
+        let (Some(log), Some(first)) = (self.logs.get_mut(id), waits.first()) else {
             return;
         };
-        let (number, source, question) = (fence.number, fence.source.clone(), hold(&fence));
-        log.fences.push(fence);
+        let (number, question) = (first.number, hold(first));
+        let holders = BTreeSet::from_iter(waits.iter().map(|wait| wait.source.node.clone()));
+        for wait in waits {
+            log.waits.add(Wait { number, ..wait });
+        }
         self.ask_shards(id, question, Pending::Hold(id.clone(), number, then));
-        self.inquire_soon(id, source);
+        holders.iter().for_each(|holder| self.watch_soon(holder));
     }
 
     pub(super) fn on_held(&mut self, log: &LogId, number: u64, then: AfterSave, reply: Reply) {
         let from = self.positions_in(reply);
-        if let Some(fence) = self.fences(log).find(|one| one.number == number) {
-            fence.from.get_or_insert(from);
+        for wait in self.waits(log).filter(|wait| wait.number == number) {
+            wait.from.get_or_insert(from.clone());
         }
         self.save_then(log, then);
     }

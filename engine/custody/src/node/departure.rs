@@ -246,11 +246,14 @@ impl Custody {
             // The adopter goes on with the old fences. The next run waits for it as for a crashed
             // node, because it may be long gone by then.
             let (id, targets) = (id_at(self.now.unix_ms), self.by_shard(&departure.kept));
-            let mut fence = self.new_fence(to, id, targets);
-            fence.from = Some(starts.into());
-            fence.holder.crash();
-            let has_targets = !departure.kept.is_empty();
-            self.own().fences = Vec::from_iter(has_targets.then_some(fence));
+            let mut wait = self.new_wait(to, id, targets);
+            wait.from = Some(starts.into());
+            wait.note_crash(self.now);
+            let log = self.own();
+            (log.waits, log.standings) = Default::default();
+            if !departure.kept.is_empty() {
+                log.waits.add(wait);
+            }
             self.own().foundings = Default::default();
         }
         self.save_then(&OWN, AfterSave::MoveNext(departure));

@@ -4,13 +4,12 @@
 //! the place of the *founding*, over restarts and adoptions. Until the first samples from there on
 //! are sent, each node that returns gets a fence at that place.
 
-use super::asking::SILENCE_MS_MAX;
 use super::pending::Pending;
 use super::unannounced::{Logs, LogsFor};
 use super::{Custody, OWN};
 use crate::arrivals::Peers;
 use crate::effects::{Member, Reply, ShardQuestion};
-use crate::fences::{Basis, GONE_MS, Place, START_MS, by_shard};
+use crate::fences::{Basis, GONE_MS, Place, SILENCE_MS_MAX, START_MS, by_shard};
 use crate::marks::time_of;
 use crate::protocol::LogId;
 use crate::receivers;
@@ -86,10 +85,8 @@ impl Custody {
 
     pub(super) fn close_all_at(&mut self, id: &LogId, places: &[Place], logs: &Logs) {
         for place in places {
-            for log in logs.clone() {
-                let targets = by_shard(&[EVERY_TARGET], place.1.len());
-                self.close_at(id, place, log, targets, Basis::Guess);
-            }
+            let targets = by_shard(&[EVERY_TARGET], place.1.len());
+            self.close_at(id, place, logs, &targets, Basis::Guess);
         }
     }
 
@@ -102,10 +99,10 @@ impl Custody {
         for (_, notice) in self.notices() {
             stopping.remove(notice.node());
         }
-        for fence in self.fences(&OWN).filter(|one| Some(one.id) == first) {
-            if fence.is_closed() && stopping.contains(fence.source.node.as_str()) {
-                let until_ms = until_ms.min(fence.answered_ms + SILENCE_MS_MAX);
-                fence.patient_until_ms = fence.patient_until_ms.max(until_ms);
+        for wait in self.waits(&OWN).filter(|one| Some(one.id) == first) {
+            if wait.is_closed() && stopping.contains(wait.source.node.as_str()) {
+                let until_ms = until_ms.min(wait.answered_ms + SILENCE_MS_MAX);
+                wait.patient_until_ms = wait.patient_until_ms.max(until_ms);
             }
         }
     }
@@ -134,7 +131,7 @@ impl Custody {
         };
         let is_first = |id| log.foundings.places.iter().any(|place| place.0 == id);
         if log
-            .fences
+            .waits
             .iter()
             .any(|it| is_first(it.id) && it.is_for_all())
         {

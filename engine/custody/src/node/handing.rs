@@ -144,7 +144,7 @@ impl Custody {
         if let Reply::Positions(ends) = reply {
             let now = number_of(id_at(self.now.unix_ms), 0);
             let log = self.own();
-            let numbers = log.fences.iter().map(|fence| fence.number + 1);
+            let numbers = log.waits.iter().map(|wait| wait.number + 1);
             let fences_below = numbers.fold(now, u64::max);
             log.marks
                 .record(handover_id(&handover.bytes), &ends, fences_below);

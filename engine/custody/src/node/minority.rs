@@ -44,7 +44,16 @@ impl Minority {
     }
 
     pub(super) fn is_patient(&self, now_ms: u64) -> bool {
-        !self.unheard.is_empty() && now_ms < self.patient_until_ms
+        now_ms < self.patient_until_ms()
+    }
+
+    /// Until then no silent holder is given up.
+    pub(super) fn patient_until_ms(&self) -> u64 {
+        if self.unheard.is_empty() {
+            0
+        } else {
+            self.patient_until_ms
+        }
     }
 
     pub(super) fn has_seen_backlogs(&self, now_ms: u64) -> bool {
@@ -66,8 +75,8 @@ impl Custody {
         let has_taken_over = !std::mem::take(&mut self.minority.unheard).is_empty();
         if has_taken_over && !self.minority.backlogs.is_empty() {
             let (source, targets) = (Source::own_log_of(&self.me), self.by_shard(&[EVERY_TARGET]));
-            let fence = self.new_fence(source, id_at(self.now.unix_ms), targets);
-            self.close(&OWN, fence);
+            let wait = self.new_wait(source, id_at(self.now.unix_ms), targets);
+            self.close(&OWN, wait);
         }
     }
 

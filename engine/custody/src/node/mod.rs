@@ -1,9 +1,10 @@
 //! Holds a node's logs with their fences and marks, and keeps the fences saved.
 //!
 //! `handing`, `taking` and `unclaimed` move targets. `closing`, `unannounced` and `founding` close
-//! fences, `asking` and `stalls` open them, and `reclosing` undoes that. `answering` serves those
-//! of other nodes, and `results` minds those of aggregation. `leaving` lets the shards stop,
-//! `departure` then gives the logs away, and `adoption` takes those of other nodes.
+//! fences. `asking`, `stalls`, `notices` and `silence` open them, and `reclosing` undoes that.
+//! `watchers` and `answering` serve those of other nodes, and `results` minds those of aggregation.
+//! `leaving` lets the shards stop, `departure` then gives the logs away, and `adoption` takes those
+//! of other nodes.
 //!
 //! `pending` lists the steps that wait for the reply to an effect.
 
@@ -17,17 +18,20 @@ mod gap;
 mod handing;
 mod leaving;
 mod minority;
+mod notices;
 mod pending;
 mod put_off;
 mod reclosing;
 mod renaming;
 mod results;
+mod silence;
 mod stalls;
 mod taking;
 #[cfg(test)]
 mod tests;
 mod unannounced;
 mod unclaimed;
+mod watchers;
 
 pub use adoption::{LACKS_ENDPOINT, STOPPING};
 pub use departure::OwnLog;
@@ -36,10 +40,11 @@ pub use taking::Arrival;
 
 use crate::arrivals::{Arrivals, Peers};
 use crate::catalog::Scrapes;
-use crate::effects::{Effect, Reply, ShardNews, ShardQuestion, Ticket};
-use crate::fences::{Fence, PATIENCE_MS, SavedFences};
+use crate::effects::{Effect, Opening, Reply, ShardNews, ShardQuestion, Ticket};
+use crate::fences::{SavedFences, Wait};
 use crate::marks::Marks;
 use crate::protocol::{LogId, MovedLog, Notice, Outcome, Source};
+use crate::waits::{Release, Waits};
 use crate::whereabouts::Whereabouts;
 use adoption::Adoption;
 use asking::Inquiry;
@@ -86,11 +91,11 @@ pub struct Earlier {
 /// One log on this node.
 #[derive(Default)]
 struct Log {
-    fences: Vec<Fence>,
+    waits: Waits,
     foundings: Foundings,
     marks: Marks,
-    /// One for each log that a fence waits for.
-    inquiries: BTreeMap<Source, Inquiry>,
+    /// For the awaited logs whose holders have answered.
+    standings: BTreeMap<Source, stalls::Standing>,
     /// How many fences for all targets are about to be closed. Marks must end before those.
     gates_for_all: u32,
     /// The fences that are in the log's file, if that is known.
@@ -102,7 +107,7 @@ struct Log {
 
 impl Log {
     fn to_save(&self) -> SavedFences {
-        SavedFences::of(&self.fences).with_foundings(self.foundings.unsent())
+        SavedFences::of(self.waits.iter()).with_foundings(self.foundings.unsent())
     }
 }
 
@@ -130,11 +135,13 @@ pub struct Custody {
     /// When this run began, if the previous one ended in an outage.
     troubled_ms: Option<i64>,
     logs: BTreeMap<LogId, Log>,
+    /// By the nodes that hold awaited logs.
+    inquiries: BTreeMap<String, Inquiry>,
+    watchers: watchers::Watchers,
     adoptions: BTreeMap<String, Adoption>,
     is_adopting: bool,
     whereabouts: Whereabouts,
-    /// Whether a peer has told the notices from before this run.
-    has_inherited: bool,
+    inheritance: notices::Inheritance,
     endpoints: Vec<Arc<Endpoint>>,
     destinations: Vec<Destination>,
     /// The identities of the endpoints that this node cannot reach, even through a peer.
@@ -158,9 +165,10 @@ pub struct Custody {
 
 impl std::fmt::Debug for Custody {
     fn fmt(&self, formatter: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        let fences = self.logs.iter().map(|(id, log)| (id, &log.fences));
+        let fences = self.logs.iter().map(|(id, log)| (id, &log.waits));
         let mut all = formatter.debug_struct("Custody");
         all.field("fences", &BTreeMap::from_iter(fences));
+        all.field("inquiries", &self.inquiries);
         all.field("pending", &self.pending).finish_non_exhaustive()
     }
 }
@@ -195,10 +203,12 @@ impl Custody {
             first_fences: None,
             troubled_ms: was_in_outage.then_some(now.unix_ms),
             logs: BTreeMap::new(),
+            inquiries: BTreeMap::new(),
+            watchers: Default::default(),
             adoptions: BTreeMap::new(),
             is_adopting: true,
             whereabouts: Whereabouts::new(earlier.moves, now.unix_ms),
-            has_inherited: false,
+            inheritance: notices::Inheritance::Needed,
             endpoints: Vec::new(),
             destinations: Vec::new(),
             unreached: Vec::new(),
@@ -229,19 +239,22 @@ impl Custody {
 
     fn add_log(&mut self, id: LogId, saved: SavedFences) {
         let now = self.now;
-        let mut fences = saved.clone().restore(|| self.number(), now);
-        for fence in &mut fences {
-            fence.allow_for_start(self.started);
-            self.ask_shards(&id, hold(fence), Pending::Ignored);
+        let (mut waits, mut closed) = (Waits::default(), BTreeSet::new());
+        for mut wait in saved.clone().restore(|| self.number(), now) {
+            wait.allow_for_start(self.started);
+            if closed.insert(wait.number) {
+                self.ask_shards(&id, hold(&wait), Pending::Ignored);
+            }
+            self.watch_soon(&wait.source.node);
+            waits.add(wait);
         }
         let log = Log {
-            fences,
+            waits,
             foundings: Foundings::new(saved.foundings()),
             saved: Some(saved),
             ..Log::default()
         };
-        self.logs.insert(id.clone(), log);
-        self.inquire_anew(&id);
+        self.logs.insert(id, log);
     }
 
     /// Sets the endpoints of this node.
@@ -252,15 +265,9 @@ impl Custody {
     /// Sets the endpoints whose requests and probes all fail, and for which no peer relays.
     pub fn set_unreached(&mut self, identities: Vec<String>, now: Now) {
         if self.unreached.iter().any(|one| !identities.contains(one)) {
-            let all = self
-                .logs
-                .values_mut()
-                .flat_map(|log| log.inquiries.values_mut());
-            all.for_each(Inquiry::hurry);
-            for fence in self.logs.values_mut().flat_map(|log| &mut log.fences) {
-                fence.patient_until_ms = fence.patient_until_ms.min(now.monotonic_ms + PATIENCE_MS);
-                fence.answered_ms = fence.answered_ms.min(now.monotonic_ms);
-            }
+            self.now = now;
+            self.retry_silent(|_| true);
+            self.logs.keys().for_each(|log| self.watchers.hurry(log));
             self.catch_up_ms = self.catch_up_ms.map(|_| 0);
         }
         self.unreached = identities;
@@ -293,26 +300,26 @@ impl Custody {
 
     /// The nodes for which the node's own samples have been held back for at least `least_ms`.
     pub fn waited_for(&self, least_ms: u64, now: Now) -> BTreeSet<String> {
-        let long = (self.logs[&OWN].fences.iter()).filter(|one| one.age_ms(now) >= least_ms);
+        let long = (self.logs[&OWN].waits.iter()).filter(|one| one.age_ms(now) >= least_ms);
         long.filter(|one| !one.is_on_trial())
             .map(|one| one.source.node.clone())
             .collect()
     }
 
-    /// The log for which the fence with this number waits.
+    /// The logs for which the fence with this number waits.
     #[doc(hidden)]
-    pub fn source_of(&self, number: u64) -> Option<&Source> {
-        let found = self.all_fences().find(|one| one.number == number);
-        found.map(|one| &one.source)
+    pub fn sources_of(&self, number: u64) -> Vec<&Source> {
+        let waits = self.all_waits().filter(|wait| wait.number == number);
+        waits.map(|wait| &wait.source).collect()
     }
 
     /// Whether samples have been waiting for a while. The node may then make no requests, so it
     /// must probe its receivers: the peer that it waits for may need it as a relay, and fences
     /// stay closed for as long as a receiver seems to be down.
     pub fn is_muted(&self, now: Now) -> bool {
-        let is_long = |one: &Fence| !one.holder.has_crashed() && one.age_ms(now) >= MUTED_AFTER_MS;
-        self.logs[&OWN].fences.iter().any(is_long)
-            || !self.unreached.is_empty() && self.all_fences().next().is_some()
+        let is_long = |one: &Wait| !one.holder.has_crashed() && one.age_ms(now) >= MUTED_AFTER_MS;
+        self.logs[&OWN].waits.iter().any(is_long)
+            || !self.unreached.is_empty() && self.all_waits().next().is_some()
     }
 
     /// Whether another node waits until this one has sent some of its own log.
@@ -327,15 +334,15 @@ impl Custody {
 
     /// The monotonic time at which to call `tick`.
     pub fn due_ms(&self) -> Option<u64> {
-        let inquiries = self.logs.values().flat_map(|log| log.inquiries.values());
-        let catch_up_ms = (self.catch_up_ms).filter(|_| inquiries.clone().next().is_some());
-        let times = inquiries.filter_map(Inquiry::due_ms);
+        let catch_up_ms = self.catch_up_ms.filter(|_| !self.inquiries.is_empty());
+        let times = self.inquiries.values().filter_map(Inquiry::wake_ms);
         let arrival_ms = self.arrivals.due_ms().map(|at_ms| {
             (self.now.monotonic_ms).saturating_add_signed(at_ms.saturating_sub(self.now.unix_ms))
         });
         let probation_ms = self.probation.as_ref().map(|one| one.until_ms);
         let others = [
             catch_up_ms,
+            self.watchers.due_ms(),
             arrival_ms,
             self.slow_move_ms,
             probation_ms,
@@ -363,7 +370,9 @@ impl Custody {
         self.ask_owners_if_due();
         self.hold_unannounced();
         self.review_foundings_if_due();
-        self.inquire_if_due();
+        self.watch_if_due();
+        self.note_holding_if_due();
+        self.look_if_due();
         self.catch_up_if_due();
         self.warn_if_slow();
         self.abandon_if_due();
@@ -376,10 +385,10 @@ impl Custody {
     /// Checks what must hold between two steps. Each step asserts its own part of the protocol.
     fn check_invariants(&self) {
         for (id, log) in &self.logs {
-            let is_asked = |fence: &Fence| log.inquiries.contains_key(&fence.source);
+            let is_asked = |source: &Source| self.inquiries.contains_key(&source.node);
             // The fences that a departure closes are for the next run.
             assert!(
-                !self.is_adopting || log.fences.iter().all(is_asked),
+                !self.is_adopting || log.waits.sources().all(is_asked),
                 "BUG: nothing would open a fence"
             );
             assert!(
@@ -403,6 +412,64 @@ impl Custody {
 
     fn own(&mut self) -> &mut Log {
         (self.logs.get_mut(&OWN)).expect("BUG: a node has no log of its own")
+    }
+
+    fn log_ids(&self) -> Vec<LogId> {
+        self.logs.keys().cloned().collect()
+    }
+
+    fn all_waits(&self) -> impl Iterator<Item = &Wait> {
+        self.logs.values().flat_map(|log| log.waits.iter())
+    }
+
+    fn waits(&mut self, log: &LogId) -> impl Iterator<Item = &mut Wait> + use<'_> {
+        self.logs
+            .get_mut(log)
+            .into_iter()
+            .flat_map(|log| log.waits.iter_mut())
+    }
+
+    fn waits_of(&mut self, pair: &Pair) -> &mut [Wait] {
+        let log = self.logs.get_mut(&pair.log);
+        log.map_or(&mut [], |log| log.waits.of_mut(&pair.source))
+    }
+
+    /// The logs here that wait for logs on `holder`, each with one of those.
+    fn pairs(&self, holder: &str) -> Vec<Pair> {
+        let pairs = self.logs.iter().flat_map(|(id, log)| {
+            log.waits.sources_on(holder).map(|source| Pair {
+                log: id.clone(),
+                source: source.clone(),
+            })
+        });
+        pairs.collect()
+    }
+
+    /// Lets the chosen waits open their fences so far.
+    fn open(&mut self, pair: &Pair, is_chosen: impl Fn(&Wait) -> bool, opening: &Opening) {
+        if let Some(log) = self.logs.get_mut(&pair.log) {
+            let releases = log.waits.open(&pair.source, is_chosen, opening);
+            self.tell_releases(&pair.log, releases);
+            self.forget_standings(&pair.log, &pair.source.node);
+        }
+    }
+
+    fn tell_releases(&mut self, log: &LogId, releases: Vec<Release>) {
+        for (number, opening) in releases {
+            if opening == Opening::Whole {
+                self.watchers.hurry(log);
+            }
+            self.effects
+                .push(Effect::Release(log.clone(), number, opening));
+        }
+    }
+
+    /// Forgets what `holder` has said of the logs that are no longer awaited.
+    fn forget_standings(&mut self, id: &LogId, holder: &str) {
+        if let Some(log) = self.logs.get_mut(id) {
+            log.standings
+                .retain(|source, _| source.node != holder || !log.waits.of(source).is_empty());
+        }
     }
 
     fn number(&mut self) -> u64 {
@@ -446,6 +513,19 @@ impl Custody {
         self.save(id);
     }
 
+    /// Comparing all waits after each reply would take time with the square of their number.
+    fn save_if_changed(&mut self, pair: &Pair) {
+        let is_current = |log: &Log| {
+            let waits = log.waits.of(&pair.source);
+            log.saved
+                .as_ref()
+                .is_some_and(|saved| saved.is_current_for(&pair.source, waits))
+        };
+        if !self.logs.get(&pair.log).is_some_and(is_current) {
+            self.save(&pair.log);
+        }
+    }
+
     /// Saves a log's fences if they have changed, as soon as the file may be written.
     fn save(&mut self, id: &LogId) {
         let Some(log) = self.logs.get_mut(id).filter(|log| !log.is_file_busy) else {
@@ -487,10 +567,10 @@ impl Custody {
     }
 }
 
-fn hold(fence: &Fence) -> ShardQuestion {
+fn hold(wait: &Wait) -> ShardQuestion {
     ShardQuestion::Hold {
-        fence: fence.number,
-        targets: fence.targets.clone(),
-        from: fence.from.clone(),
+        fence: wait.number,
+        targets: wait.targets.clone(),
+        from: wait.from.clone(),
     }
 }

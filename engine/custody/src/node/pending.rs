@@ -2,12 +2,15 @@
 
 use super::Custody;
 use super::Pair;
-use super::asking::{NoticeSearch, NoticesFor, Round, Silent};
+use super::asking::Asked;
 use super::departure::{AfterTell, Departure, Move};
 use super::founding::StartFor;
 use super::handing::Handover;
+use super::notices::{NoticeSearch, NoticesFor};
+use super::silence::Silent;
 use super::unannounced::{Gate, LogsFor, Scope};
 use super::unclaimed::Batch;
+use super::watchers::{Lacking, Look};
 use crate::catalog::Scrapes;
 use crate::effects::{Member, Reply, ShardState, Ticket};
 use crate::fences::SavedFences;
@@ -54,7 +57,7 @@ pub(super) enum Pending {
     /// What is behind this time when the node loses its quorum.
     Isolation(i64),
 
-    Round(Pair, Round),
+    Watch(Asked),
     /// The shards' states, against which the holder's progress is judged.
     Review(Pair, BTreeMap<String, Progress>),
     /// The states of the shards of a log whose holder is silent.
@@ -64,6 +67,9 @@ pub(super) enum Pending {
     Notices(NoticeSearch),
     PutOff,
 
+    LookAtEnd(Look),
+    LookAtLacking(Look, Vec<Mark>),
+    LookAtStates(Look, Lacking),
     AnswerMarks(Ticket, LogId, Vec<u64>),
     AnswerLacking(Ticket, LogId, Vec<Mark>),
     AnswerProgress(Ticket, LogId),
@@ -105,7 +111,7 @@ pub(super) enum MembersFor {
     Logs(LogsFor),
     Notices(NoticesFor),
     /// To learn whether a holder that was declared dead has joined again.
-    Return(Pair),
+    Return(String),
     Owners(Batch),
     Offer(Move),
     Tell(Notice, AfterTell),
@@ -154,13 +160,16 @@ impl Custody {
                 self.use_start(log, is_unsent, then);
             }
             Pending::Isolation(before_ms) => self.note_backlogs_at_isolation(before_ms, reply),
-            Pending::Round(pair, round) => self.on_round(pair, round, reply),
-            Pending::Review(pair, theirs) => self.on_review_states(pair, &theirs, reply),
+            Pending::Watch(asked) => self.on_watch_reply(&asked, reply),
+            Pending::LookAtEnd(look) => self.on_look_at_end(look, reply),
+            Pending::LookAtLacking(look, marks) => self.on_look_at_lacking(look, marks, reply),
+            Pending::LookAtStates(look, lacking) => self.on_look_at_states(look, &lacking, reply),
+            Pending::Review(pair, theirs) => self.on_review_states(&pair, &theirs, reply),
             Pending::LogStates(silent) => self.on_log_states(silent, reply),
             Pending::OwnStates(silent, states) => self.on_own_states(silent, states, reply),
             Pending::Notices(search) => self.on_notices(search, reply),
             Pending::PutOff => self.on_put_off(reply),
-            Pending::AnswerMarks(ticket, log, ids) => self.finish_marks(ticket, &log, ids, reply),
+            Pending::AnswerMarks(ticket, log, ids) => self.finish_marks(ticket, &log, &ids, reply),
             Pending::AnswerLacking(ticket, log, marks) => {
                 self.finish_lacking(ticket, &log, &marks, reply);
             }
@@ -198,7 +207,7 @@ impl Custody {
                 self.use_logs(then, logs);
             }
             MembersFor::Notices(then) => self.search_notices(members, then),
-            MembersFor::Return(pair) => self.ask_if_back(pair, known),
+            MembersFor::Return(holder) => self.watch_if_back(&holder, known),
             MembersFor::Owners(batch) => self.ask_owners(batch, known),
             MembersFor::Offer(moving) => self.choose_adopters(moving, known),
             MembersFor::Tell(notice, then) => self.tell_members(notice, members, then),

@@ -6,9 +6,9 @@
 
 use super::pending::Pending;
 use super::{Custody, Pair, hold};
-use crate::effects::{Effect, Opening};
-use crate::fences::{Fence, PATIENCE_MS, Stage};
-use crate::protocol::{LogId, split_lacking};
+use crate::effects::Opening;
+use crate::fences::{PATIENCE_MS, Stage};
+use crate::protocol::split_lacking;
 use crate::receivers::USUAL_LAG_MS;
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -25,20 +25,27 @@ impl Custody {
     /// returns the others.
     pub(super) fn open_on_trial(
         &mut self,
-        log: &LogId,
+        pair: &Pair,
         mut due: BTreeSet<u64>,
         kept: &[String],
     ) -> BTreeSet<u64> {
+        if due.is_empty() {
+            return due;
+        }
         let (now, is_unreached) = (self.now, !self.unreached.is_empty());
         let before_ms = now.unix_ms - PATIENCE_MS as i64 - USUAL_LAG_MS;
         let has_backlog =
-            (self.all_fences()).any(|it| it.mark.is_some() && it.since_ms() < before_ms);
+            (self.all_waits()).any(|it| it.mark.is_some() && it.since_ms() < before_ms);
         // Each shard names each failing tenant, and many fences share the list.
         let kept = Arc::new(BTreeSet::from_iter(kept.iter().cloned()));
         let trial_end_ms = now.monotonic_ms + TRIAL_MS;
         let mut tried = BTreeSet::new();
-        for fence in self.fences(log).filter(|one| due.contains(&one.number)) {
-            let (closed, until_ms) = match &fence.stage {
+        for wait in self
+            .waits_of(pair)
+            .iter_mut()
+            .filter(|one| due.contains(&one.serial))
+        {
+            let (closed, until_ms) = match &wait.stage {
                 Stage::Closed => (kept.clone(), if has_backlog { trial_end_ms } else { 0 }),
                 Stage::OnTrial { until_ms } => (Arc::default(), *until_ms),
                 Stage::Opened {
@@ -57,11 +64,11 @@ impl Custody {
                 }
             };
             if kept.is_empty() {
-                fence.stage = Stage::OnTrial { until_ms };
-                tried.extend((now.monotonic_ms < until_ms).then_some(fence.number));
+                wait.stage = Stage::OnTrial { until_ms };
+                tried.extend((now.monotonic_ms < until_ms).then_some(wait.serial));
             } else {
-                let is_outage = has_backlog || fence.patient_until_ms <= now.monotonic_ms;
-                fence.stage = Stage::Opened {
+                let is_outage = has_backlog || wait.patient_until_ms <= now.monotonic_ms;
+                wait.stage = Stage::Opened {
                     closed,
                     failing: kept.clone(),
                     // Probes show the end of an outage in which the receiver cannot be reached.
@@ -73,34 +80,37 @@ impl Custody {
                 };
             }
         }
-        self.open(log, |it| tried.contains(&it.number), &Opening::OnTrial);
-        due.retain(|number| !tried.contains(number));
+        self.open(pair, |it| tried.contains(&it.serial), &Opening::OnTrial);
+        due.retain(|serial| !tried.contains(serial));
         due
     }
 
     /// Ends the trials of the fences whose holder has answered.
     pub(super) fn close_again(&mut self, pair: &Pair) {
-        let is_its = |one: &Fence| one.source == pair.source && one.mark.is_some();
-        self.release(&pair.log, |one| is_its(one) && one.is_on_trial(), &[]);
-        let again = self
-            .fences(&pair.log)
-            .filter(|one| is_its(one))
-            .filter_map(|one| {
-                let stage = std::mem::replace(&mut one.stage, Stage::Closed);
-                let Stage::Opened {
-                    closed, failing, ..
-                } = stage
-                else {
-                    return None;
-                };
-                let is_too_open = !failing.iter().all(|entry| covers(&closed, entry));
-                is_too_open.then(|| (one.number, hold(one), failing))
-            });
-        for (fence, question, failing) in Vec::from_iter(again) {
+        self.open(
+            pair,
+            |wait| wait.mark.is_some() && wait.is_on_trial(),
+            &Opening::Whole,
+        );
+        let marked = self
+            .waits_of(pair)
+            .iter_mut()
+            .filter(|wait| wait.mark.is_some());
+        let again = marked.filter_map(|wait| {
+            let stage = std::mem::replace(&mut wait.stage, Stage::Closed);
+            let Stage::Opened {
+                closed, failing, ..
+            } = stage
+            else {
+                return None;
+            };
+            let is_too_open = !failing.iter().all(|entry| covers(&closed, entry));
+            is_too_open.then(|| (wait.serial, hold(wait), failing))
+        });
+        for (serial, question, failing) in Vec::from_iter(again) {
             self.ask_shards(&pair.log, question, Pending::Ignored);
             let opening = Opening::AllBut(failing.iter().cloned().collect());
-            self.effects
-                .push(Effect::Release(pair.log.clone(), fence, opening));
+            self.open(pair, |wait| wait.serial == serial, &opening);
         }
     }
 }

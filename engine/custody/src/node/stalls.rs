@@ -5,11 +5,12 @@
 
 use super::pending::Pending;
 use super::{Custody, Log, OWN, Pair};
-use crate::effects::{Effect, Note, Reply, ShardQuestion, ShardState, Ticket};
-use crate::fences::Stage;
+use crate::effects::{Effect, Note, Reply, ShardQuestion, ShardState};
+use crate::fences::{Holder, Stage, Wait};
 use crate::marks::time_of;
-use crate::protocol::{LogId, Mark, Progress, split_lacking};
-use crate::receivers;
+use crate::protocol::{Mark, Progress, split_lacking};
+use crate::receivers::{self, USUAL_LAG_MS};
+use ringscrape_cluster::Now;
 use std::collections::{BTreeMap, BTreeSet};
 
 pub(super) const STALLED_MS_MAX: u64 = 3_600_000;
@@ -18,6 +19,13 @@ pub(super) const REVIEW_MS: u64 = 60_000;
 
 /// By the id of a mark, and the holder's identity of an endpoint that lacks records before it.
 pub(super) type Stalls = BTreeMap<(u64, String), Stall>;
+
+/// What the holder of an awaited log has last said of it.
+#[derive(Debug, Default)]
+pub(super) struct Standing {
+    pub(super) stalls: Stalls,
+    pub(super) has_backlog: bool,
+}
 
 /// The wait for one endpoint.
 #[derive(Debug, Default)]
@@ -75,11 +83,43 @@ pub(super) fn update(stalls: &mut Stalls, lacking: &mut [(Mark, Vec<String>)]) {
 }
 
 impl Log {
+    /// Whether some awaited log has a backlog, or may well have one.
+    pub(super) fn awaits_backlog(&self, now: Now) -> bool {
+        let is_away = |wait: &Wait| match wait.holder {
+            Holder::Stopped => true,
+            Holder::Silent => wait.silent_ms(now) >= USUAL_LAG_MS.unsigned_abs(),
+            Holder::Answering | Holder::Crashed { .. } => false,
+        };
+        self.standings.values().any(|standing| standing.has_backlog)
+            || self.waits.iter().any(is_away)
+    }
+
+    /// How the log gets on with each endpoint that has unsent samples or closed fences.
+    pub(super) fn progress(&self, shards: &[ShardState], now: Now) -> BTreeMap<String, Progress> {
+        let queues = shards.iter().flat_map(|one| &one.endpoints);
+        let since_ms = now.unix_ms.saturating_sub_unsigned(REVIEW_MS);
+        let progress = |identity: &String| {
+            let own = queues.clone().filter(|one| one.identity == *identity);
+            let oldest = (own.clone()).filter_map(|one| one.stats.timestamp_ms_oldest_pending);
+            let progress = Progress {
+                oldest_ms: oldest.min(),
+                is_put_off: own.clone().any(|one| receivers::is_put_off(one, since_ms)),
+                fence_ms: self.earliest_fence_ms(identity),
+            };
+            (identity.clone(), progress)
+        };
+        let unsent = queues
+            .clone()
+            .filter(|one| !one.is_drained || self.earliest_fence_ms(&one.identity).is_some());
+        let unsent = BTreeSet::from_iter(unsent.map(|one| &one.identity));
+        unsent.into_iter().map(progress).collect()
+    }
+
     /// The time of the earliest fence that is known to stay closed for some of this endpoint.
     fn earliest_fence_ms(&self, identity: &str) -> Option<u64> {
-        let stalls = self.inquiries.values().flat_map(|one| &one.stalls);
+        let stalls = self.standings.values().flat_map(|one| &one.stalls);
         let answered = stalls.filter(|(_, one)| one.is_for(identity) && !one.is_given_up());
-        let silent = self.fences.iter().filter(|one| match &one.stage {
+        let silent = self.waits.iter().filter(|one| match &one.stage {
             Stage::Opened { closed, .. } => closed
                 .iter()
                 .any(|entry| split_lacking(entry).0 == identity),
@@ -95,8 +135,8 @@ impl Log {
 impl Custody {
     /// What the holders last said to lack for the fences from before `at_ms`.
     pub(super) fn lacking_since(&self, at_ms: i64) -> Vec<String> {
-        let inquiries = self.logs.values().flat_map(|log| log.inquiries.values());
-        let stalls = inquiries.flat_map(|one| &one.stalls);
+        let standings = self.logs.values().flat_map(|log| log.standings.values());
+        let stalls = standings.flat_map(|one| &one.stalls);
         let old = stalls.filter(|((id, _), _)| time_of(*id) < Some(at_ms.unsigned_abs()));
         old.flat_map(|(_, one)| one.entries.clone()).collect()
     }
@@ -116,21 +156,24 @@ impl Custody {
 
     pub(super) fn on_review_states(
         &mut self,
-        pair: Pair,
+        pair: &Pair,
         theirs: &BTreeMap<String, Progress>,
         reply: Reply,
     ) {
         if let Reply::ShardStates(shards) = reply {
-            self.count_stalls(&pair, theirs, &shards);
+            self.count_stalls(pair, theirs, &shards);
         }
-        self.conclude(pair);
     }
 
     fn count_stalls(&mut self, pair: &Pair, all: &BTreeMap<String, Progress>, own: &[ShardState]) {
         let mut blocked = receivers::behind(own, true, self.now.unix_ms);
         blocked.extend(self.unreached.iter().cloned());
         let since_ms = self.now.unix_ms.saturating_sub_unsigned(REVIEW_MS);
-        let stalls = self.inquiry(pair).into_iter().flat_map(|it| &mut it.stalls);
+        let standing = self
+            .logs
+            .get_mut(&pair.log)
+            .and_then(|log| log.standings.get_mut(&pair.source));
+        let stalls = standing.into_iter().flat_map(|it| &mut it.stalls);
         let mut gives_up = false;
         for ((id, identity), stall) in stalls.filter(|(_, one)| !one.is_given_up()) {
             let theirs = all.get(identity).copied().unwrap_or_default();
@@ -150,29 +193,5 @@ impl Custody {
             let reason = "the node has made no progress for an hour, although the receiver works";
             (self.effects).push(Effect::Note(Note::GaveUp { node, reason }));
         }
-    }
-
-    pub(super) fn finish_progress(&mut self, ticket: Ticket, id: &LogId, reply: Reply) {
-        let (Some(log), Reply::ShardStates(shards)) = (self.logs.get(id), reply) else {
-            return self.finish(ticket, Reply::Failed);
-        };
-        let queues = shards.iter().flat_map(|one| &one.endpoints);
-        let since_ms = self.now.unix_ms.saturating_sub_unsigned(REVIEW_MS);
-        let progress = |identity: &String| {
-            let own = queues.clone().filter(|one| one.identity == *identity);
-            let oldest = (own.clone()).filter_map(|one| one.stats.timestamp_ms_oldest_pending);
-            let progress = Progress {
-                oldest_ms: oldest.min(),
-                is_put_off: own.clone().any(|one| receivers::is_put_off(one, since_ms)),
-                fence_ms: log.earliest_fence_ms(identity),
-            };
-            (identity.clone(), progress)
-        };
-        let unsent = queues
-            .clone()
-            .filter(|one| !one.is_drained || log.earliest_fence_ms(&one.identity).is_some());
-        let unsent = BTreeSet::from_iter(unsent.map(|one| &one.identity));
-        let all = unsent.into_iter().map(progress).collect();
-        self.finish(ticket, Reply::Progress(all));
     }
 }

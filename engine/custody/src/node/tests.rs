@@ -51,6 +51,8 @@ struct Cluster {
     /// Each `ListMembers` gets the next of these, and the last one stays.
     members: Vec<Vec<&'static str>>,
     elapsed_ms: u64,
+    /// How many watches have begun.
+    watches: usize,
 }
 
 impl Cluster {
@@ -82,7 +84,23 @@ impl Cluster {
             lacking: Vec::new(),
             askers: BTreeMap::new(),
         };
+        self.kill(name);
         self.nodes.insert(name, node);
+    }
+
+    /// Ends a process, and with it the streams to and from it.
+    fn kill(&mut self, name: &str) {
+        let askers = self.nodes.remove(name).map(|node| node.askers);
+        for node in self.nodes.values_mut() {
+            node.askers.retain(|_, (asker, _)| *asker != name);
+        }
+        for (asker, ticket) in askers.into_iter().flat_map(BTreeMap::into_values) {
+            if asker != name {
+                self.with(asker, |custody, now| {
+                    custody.reply(ticket, Reply::Failed, now)
+                });
+            }
+        }
     }
 
     fn of(names: &[&'static str]) -> Self {
@@ -155,6 +173,7 @@ impl Cluster {
     }
 
     fn carry_out(&mut self, name: &'static str, effect: Effect) -> Option<(Ticket, Reply)> {
+        self.watches += usize::from(matches!(effect, Effect::AskPeer(.., Question::Watch(_))));
         let mut hearing = Vec::from_iter(self.nodes.keys().map(|name| name.to_string()));
         hearing.retain(|name| !self.deaf.contains(&name.as_str()));
         let node = self.nodes.get_mut(name).unwrap();
@@ -216,6 +235,11 @@ impl Cluster {
             Effect::Release(_, _, opening) => {
                 node.lacking = opening.lacking().to_vec();
                 return None;
+            }
+            Effect::Withdraw(ticket) => {
+                let askers = self.nodes.values_mut().map(|node| &mut node.askers);
+                askers.for_each(|all| all.retain(|_, asker| *asker != (name, ticket)));
+                (ticket, Reply::Failed)
             }
             Effect::Abandon(_) | Effect::Note(_) => return None,
             other => panic!("these nodes have no jobs: {other:?}"),
@@ -410,7 +434,7 @@ fn a_target_waits_for_the_owner_before_one_that_crashes() {
         cluster.hand_over(from, to, 1);
     }
     cluster.run(3);
-    cluster.nodes.remove("second");
+    cluster.kill("second");
     cluster.with("third", |it, now| it.crashed("second", now));
     cluster.run(60);
     assert_eq!(cluster.waits_for("third"), ["first"]);
@@ -639,7 +663,7 @@ fn a_silent_node_is_waited_for_until_an_outage_ends_or_for_a_week() {
         assert!(cluster.with("a", |it, now| it.is_muted(now)));
         match ends {
             true => cluster.with("a", |it, now| it.set_unreached(Vec::new(), now)),
-            false => cluster.run(10),
+            false => cluster.run(18),
         }
         cluster.run(2);
         assert!(cluster.waits_for("a").is_empty());
@@ -833,7 +857,7 @@ fn a_node_without_a_quorum_waits_longer_only_after_an_outage() {
         cluster.with("a", |custody, now| custody.set_unreached(Vec::new(), now));
         cluster.run(400);
         assert_eq!(!cluster.waits_for("a").is_empty(), waits);
-        cluster.run(210);
+        cluster.run(220);
         assert!(cluster.waits_for("a").is_empty());
     }
 }
@@ -921,11 +945,81 @@ fn a_first_owner_waits_for_a_last_one_that_is_slow_to_stop() {
 }
 
 #[test]
-fn a_lost_answer_does_not_hold_a_fence_until_its_timeout() {
+fn a_watch_stays_open_until_there_is_news() {
     let mut cluster = Cluster::of(&["a", "b"]);
-    cluster.hand_over("b", "a", 1);
+    cluster.set_state("b", 503, Some(0));
+    (1..=20).for_each(|target| cluster.hand_over("b", "a", target));
+    cluster.run(83);
+    assert!((10..=12).contains(&cluster.watches), "{}", cluster.watches);
+    cluster.set_state("b", 204, None);
+    cluster.run(1);
+    assert!(cluster.waits_for("a").is_empty());
+}
+
+#[test]
+fn failures_make_watches_rarer_and_slowness_adds_none() {
+    let mut cluster = Cluster::of(&["a"]);
+    cluster.hand_over("silent", "a", 1);
+    let counts = [(); 3].map(|()| {
+        cluster.run(8);
+        std::mem::take(&mut cluster.watches)
+    });
+    assert_eq!(counts, [7, 1, 1]);
+    // This watch never gets a reply.
+    cluster.hand_over("slow", "a", 2);
     cluster.with("a", Custody::tick);
-    assert!(!cluster.with("a", |it, _| it.take_effects()).is_empty());
+    assert!(
+        !cluster
+            .with("a", |custody, _| custody.take_effects())
+            .is_empty()
+    );
+    cluster.hand_over("slow", "a", 3);
+    cluster.run(8);
+    assert_eq!(cluster.watches, 1);
+}
+
+#[test]
+fn the_wait_for_a_holder_that_dies_begins_when_its_watch_fails() {
+    let mut cluster = Cluster::of(&["a", "b"]);
+    cluster.set_state("b", 503, Some(0));
+    cluster.hand_over("b", "a", 1);
+    cluster.run(7);
+    cluster.kill("b");
+    cluster.with("a", |custody, now| custody.crashed("b", now));
+    cluster.run(29);
+    assert!(cluster.waits_for("a").contains(&"b".to_owned()));
     cluster.run(2);
     assert!(cluster.waits_for("a").is_empty());
+}
+
+#[test]
+fn a_holder_that_is_merely_slow_to_send_is_no_sign_of_backlogs() {
+    for (behind, is_sign) in [(vec![], false), (vec!["receiver".to_owned()], true)] {
+        let mut cluster = Cluster::of(&["a", "b"]);
+        cluster.set_state("b", 204, Some(START_MS));
+        cluster.hand_over("b", "a", 1);
+        cluster.run(3);
+        cluster.nodes.get_mut("b").unwrap().behind = behind;
+        cluster.run(2);
+        assert_eq!(
+            cluster.with("a", |it, now| it.logs[&OWN].awaits_backlog(now)),
+            is_sign
+        );
+    }
+}
+
+#[test]
+fn the_shards_get_one_fence_for_all_logs_also_after_a_restart() {
+    let mut cluster = Cluster::of(&["a"]);
+    cluster.members = vec![vec!["b", "c", "d"]];
+    cluster.with("a", Custody::follow_all);
+    for _restart in 0..2 {
+        cluster.run(0);
+        assert_eq!(cluster.waits_for("a"), ["b", "c", "d"]);
+        let numbers = cluster.with("a", |it, _| {
+            BTreeSet::from_iter(it.all_waits().map(|wait| wait.number))
+        });
+        assert_eq!(numbers.len(), 1);
+        cluster.start("a", earlier(json!(cluster.nodes["a"].saved)));
+    }
 }

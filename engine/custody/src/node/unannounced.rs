@@ -4,13 +4,13 @@
 //! of them, so they then wait for all. Finding out which case it is takes a moment, during which a
 //! gate holds them back.
 
-use super::asking::AfterInherit;
-use super::pending::{MembersFor, Pending};
+use super::notices::AfterInherit;
+use super::pending::{AfterSave, MembersFor, Pending};
 use super::{Custody, OWN};
 use crate::arrivals::{Assigned, Peers, RECENT_MS, Unannounced};
 use crate::effects::{Effect, Member, Opening, Reply, ShardQuestion};
-use crate::fences::{Basis, Fence, Place, Targets};
-use crate::marks::{id_at, number_of};
+use crate::fences::{Basis, Place, Targets, Wait};
+use crate::marks::{id_at, number_of, time_of};
 use crate::protocol::{LogId, Notice, Source};
 use crate::receivers::{self, USUAL_LAG_MS};
 use ringscrape_cluster::{Now, Timeline};
@@ -19,8 +19,8 @@ use ringscrape_wal::scrape::Position;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-/// A holder that answers, and takes longer than this to send its samples, has a backlog.
-const USUAL_WAIT_MS: u64 = 1_500;
+/// An owner that has had its targets until so lately may not know yet that they have moved.
+const LATELY_MS: u64 = 1_500;
 /// How long the news of a node's return may take to spread.
 pub(super) const PROBATION_MS: u64 = 1_500;
 /// How long a starved node may take to learn that its targets have moved.
@@ -88,10 +88,14 @@ impl Custody {
     pub fn set_timeline(&mut self, timeline: Arc<Timeline>, now: Now) {
         self.inherit_notices(AfterInherit::Nothing);
         self.rejoin(timeline.view_at(now.unix_ms), now);
-        let known = self.peers(now);
+        let (known, before) = (self.peers(now), self.arrivals.timeline());
         let is_first_owner = self.arrivals.set_timeline(timeline.clone(), now.unix_ms);
         self.now = now;
         self.follow_newcomers(&known);
+        let (last, before) = (timeline.view_at(i64::MAX), before.as_deref());
+        let was_owner =
+            |node: &str| before.is_some_and(|it| it.view_at(i64::MAX).index_of(node).is_some());
+        self.retry_silent(|node| last.index_of(node).is_some() && !was_owner(node));
         if is_first_owner {
             self.first_fences = Some(id_at(now.unix_ms));
             self.follow_all(now);
@@ -311,27 +315,24 @@ impl Custody {
             }
             LogsFor::Kept(gate, place, kept) => {
                 // They are no guesses, since a handover would cover only the later records.
-                for log in logs.into_iter().filter(|_| !kept.is_empty()) {
-                    self.close_at(&OWN, &place, log, self.by_shard(&kept), Basis::Known);
+                if !kept.is_empty() {
+                    self.close_at(&OWN, &place, &logs, &self.by_shard(&kept), Basis::Known);
                 }
                 self.replace_gate(gate, place, Unannounced::default(), Logs::new());
             }
             LogsFor::Crash(node, links) => {
                 logs.insert(Source::own_log_of(&self.me), 0);
-                for log in logs.into_iter().filter(|(log, _)| log.node != node) {
-                    for (id, place, targets) in &links {
-                        if (&log.0.node, &log.0.log) != (&self.me, id) {
-                            self.close_at(id, place, log.clone(), targets.clone(), Basis::Known);
-                        }
-                    }
+                logs.retain(|source, _| source.node != node);
+                for (id, place, targets) in links {
+                    let mut others = logs.clone();
+                    others.retain(|source, _| (&source.node, &source.log) != (&self.me, &id));
+                    self.close_at(&id, &place, &others, &targets, Basis::Known);
                 }
                 self.treat_as_crashed(&node);
             }
             LogsFor::Reunion(guesses) => {
                 for (place, targets) in guesses {
-                    for log in logs.clone() {
-                        self.close_at(&OWN, &place, log, targets.clone(), Basis::Guess);
-                    }
+                    self.close_at(&OWN, &place, &logs, &targets, Basis::Guess);
                 }
             }
             LogsFor::Newcomers(id, peers, places) => {
@@ -341,26 +342,30 @@ impl Custody {
         }
     }
 
-    /// Closes a fence for each recent owner and for each of the `others`, and opens the gate.
+    /// Closes a fence for each recent owner and one for all the `others`, and opens the gate.
     fn replace_gate(&mut self, gate: u64, place: Place, found: Unannounced, others: Logs) {
         self.own().gates_for_all -= u32::from(found.moved == [EVERY_TARGET]);
         for (node, (until_ms, keys)) in found.by_owner {
-            let log = (
-                Source::own_log_of(&node),
-                self.now.unix_ms.abs_diff(until_ms),
-            );
+            let ago_ms = self.now.unix_ms.abs_diff(until_ms);
+            let owner = [(Source::own_log_of(&node), ago_ms)].into();
+            let mut waits =
+                self.waits_at(&OWN, &place, &owner, &self.by_shard(&keys), Basis::Known);
             // It would leave out what it holds back of the targets, which matters in an outage.
-            let may_be_unaware =
-                !others.is_empty() && log.1 < USUAL_WAIT_MS && self.arrivals.is_staying(&node);
-            let (count, until_ms) = (self.own().fences.len(), self.now.monotonic_ms + STARVED_MS);
-            self.close_at(&OWN, &place, log, self.by_shard(&keys), Basis::Known);
-            if may_be_unaware && let Some(fence) = self.own().fences.get_mut(count) {
-                fence.unaware_until_ms = until_ms;
+            if !others.is_empty() && ago_ms < LATELY_MS && self.arrivals.is_staying(&node) {
+                let until_ms = self.now.monotonic_ms + STARVED_MS;
+                waits
+                    .iter_mut()
+                    .for_each(|wait| wait.unaware_until_ms = until_ms);
             }
+            self.close_for_all(&OWN, waits, AfterSave::Nothing);
         }
-        let moved = self.by_shard(&found.moved);
-        (others.into_iter())
-            .for_each(|log| self.close_at(&OWN, &place, log, moved.clone(), Basis::Guess));
+        self.close_at(
+            &OWN,
+            &place,
+            &others,
+            &self.by_shard(&found.moved),
+            Basis::Guess,
+        );
         self.effects
             .push(Effect::Release(OWN, gate, Opening::Whole));
     }
@@ -368,14 +373,14 @@ impl Custody {
     /// Makes the targets that wait for the crashed `node` wait for all logs that it may have been
     /// waiting for in turn.
     pub(super) fn wait_past(&mut self, node: &str) {
-        let is_link = |one: &&Fence| {
+        let is_link = |one: &&Wait| {
             one.source.node == node
                 && !one.holder.has_crashed()
                 && !one.is_guess()
                 && !one.is_for_all()
         };
         let links = self.logs.iter().flat_map(|(id, log)| {
-            let own = log.fences.iter().filter(is_link);
+            let own = log.waits.iter().filter(is_link);
             own.filter_map(|it| Some((id.clone(), (it.id, it.from.clone()?), it.targets.clone())))
         });
         let links = BTreeSet::from_iter(links);
@@ -390,48 +395,72 @@ impl Custody {
     /// Records that the cluster has taken this node for dead. The targets that it took over behind
     /// a partition must also wait for the logs that have begun or moved on the other side.
     pub(super) fn reunited(&mut self, now: Now) {
-        (self.now, self.has_inherited) = (now, false);
+        self.now = now;
+        self.doubt_notices();
         // A silent holder may have given its log away, which only peers can tell.
-        let all = self.logs.values_mut().flat_map(|log| &mut log.fences);
+        let all = self.logs.values_mut().flat_map(|log| log.waits.iter_mut());
         all.for_each(|one| one.allow_for_start(now));
         self.catch_up_ms = self.catch_up_ms.map(|_| 0);
-        let guesses = self.logs[&OWN].fences.iter().filter(|one| one.is_guess());
+        self.retry_silent(|_| true);
+        let guesses = self.logs[&OWN].waits.iter().filter(|one| one.is_guess());
         let guesses =
             guesses.filter_map(|it| Some(((it.id, it.from.clone()?), it.targets.clone())));
         let then = LogsFor::Reunion(guesses.collect());
         self.inherit_notices(AfterInherit::List(then));
     }
 
+    /// Closes a fence at `place` that waits for these `logs`.
     pub(super) fn close_at(
         &mut self,
         id: &LogId,
         place: &Place,
-        log: (Source, u64),
-        targets: Targets,
+        logs: &Logs,
+        targets: &Targets,
         basis: Basis,
     ) {
-        // Otherwise each crash during an outage would multiply the fences.
-        let is_same = |one: &Fence| {
-            (one.id, &one.source, &one.targets) == (place.0, &log.0, &targets)
-                && one.from.as_ref() == Some(&place.1)
-                && (basis == Basis::Guess || !one.is_guess())
+        let waits = self.waits_at(id, place, logs, targets, basis);
+        self.close_for_all(id, waits, AfterSave::Nothing);
+    }
+
+    /// The waits of such a fence. Those that exist already are left out, since each crash during an
+    /// outage would otherwise multiply them.
+    fn waits_at(
+        &mut self,
+        id: &LogId,
+        place: &Place,
+        logs: &Logs,
+        targets: &Targets,
+        basis: Basis,
+    ) -> Vec<Wait> {
+        let is_same = |wait: &Wait| {
+            (wait.id, wait.from.as_ref(), &wait.targets) == (place.0, Some(&place.1), targets)
+                && (basis == Basis::Guess || !wait.is_guess())
         };
-        if (self.logs.get(id)).is_none_or(|log| log.fences.iter().any(is_same)) {
-            return;
+        let since_ms = time_of(place.0).map_or(self.now.unix_ms, |at_ms| at_ms as i64);
+        let moved = self.notices().filter_map(|(at_ms, notice)| match notice {
+            Notice::Moved { from, .. } if *at_ms > since_ms => Some(from.clone()),
+            _ => None,
+        });
+        let (moved, mut waits) = (BTreeSet::from_iter(moved), Vec::new());
+        for (source, ago_ms) in logs {
+            if self
+                .logs
+                .get(id)
+                .is_none_or(|log| log.waits.of(source).iter().any(is_same))
+            {
+                continue;
+            }
+            let mut wait = self.new_wait(source.clone(), place.0, targets.clone());
+            wait.from = Some(place.1.clone());
+            wait.basis = basis;
+            // The log may have moved since the time of the place, without this node hearing of it.
+            if !moved.contains(source) {
+                wait.source_since_ms = wait.source_since_ms.min(since_ms);
+            }
+            wait.set_unheard_for(*ago_ms, self.now);
+            waits.push(wait);
         }
-        let mut fence = self.new_fence(log.0, place.0, targets);
-        fence.from = Some(place.1.clone());
-        fence.basis = basis;
-        // The log may have moved since the time of the place, without this node hearing of it.
-        let has_moved = |(at_ms, notice): &(i64, Notice)| {
-            *at_ms > fence.since_ms()
-                && matches!(notice, Notice::Moved { from, .. } if *from == fence.source)
-        };
-        if !self.notices().any(has_moved) {
-            fence.source_since_ms = fence.source_since_ms.min(fence.since_ms());
-        }
-        fence.set_unheard_for(log.1, self.now);
-        self.close(id, fence);
+        waits
     }
 
     /// Lists all logs if there are signs of backlogs, and otherwise none.
@@ -442,10 +471,9 @@ impl Custody {
 
     pub(super) fn on_backlog_states(&mut self, now: Now, then: LogsFor, reply: Reply) {
         let since_ms = now.unix_ms - RECENT_MS;
-        let is_slow = |one: &Fence| !one.holder.has_crashed() && one.age_ms(now) > USUAL_WAIT_MS;
         let is_troubled = self.troubled_ms > Some(since_ms)
             || self.minority.has_seen_backlogs(now.monotonic_ms)
-            || self.logs[&OWN].fences.iter().any(is_slow)
+            || self.logs[&OWN].awaits_backlog(now)
             || matches!(reply, Reply::ShardStates(it) if receivers::has_trouble(&it, since_ms));
         match is_troubled {
             true => self.list_all_logs(then),
@@ -476,7 +504,7 @@ impl Custody {
                 logs.extend(to.log.is_some().then(|| to.clone()));
             }
         }
-        logs.extend(self.all_fences().map(|one| one.source.clone()));
+        logs.extend(self.all_waits().map(|one| one.source.clone()));
         logs.remove(&Source::own_log_of(&self.me));
         let ago_ms = |log: &Source| peers.get(&log.node).copied().unwrap_or(u64::MAX);
         logs.iter().map(|it| (it.clone(), ago_ms(it))).collect()

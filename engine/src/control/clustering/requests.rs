@@ -6,7 +6,7 @@
 
 use ringscrape_api::cluster::peers::{AskError, Peers, Question};
 use ringscrape_cluster::fitness::witness::Backlog;
-use ringscrape_custody::{Manifest, Source};
+use ringscrape_custody::{Manifest, Source, Watch};
 use ringscrape_remote_write::internal::Standing;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
@@ -47,6 +47,9 @@ pub(super) enum Request {
     Left { node: String },
     /// The node stops, and unsent samples stay on its disk. The reply is `()`.
     LogStays { node: String },
+    /// Asks how far the node's logs are sent. The reply is an `Option<Status>`, which comes once
+    /// there is news.
+    Watch(Watch),
     /// Asks for the latest `LogMoved`, `Left` and `LogStays` requests that the node got. The reply
     /// is a `Vec<(i64, Notice)>`.
     Notices,

@@ -5,8 +5,11 @@ use super::custodian::{self, Custodian};
 use super::relay::Links;
 use super::requests::{Request, encode};
 use bytes::Bytes;
-use ringscrape_custody::{Notice, Question, Reply};
+use ringscrape_custody::{LogStatus, Notice, Question, Reply, Status, Watch};
 use ringscrape_remote_write::internal::Fronts;
+use std::time::Duration;
+
+const UNREADABLE_PAUSE: Duration = Duration::from_secs(1);
 
 /// The components of this node that answer other nodes' requests.
 #[derive(Clone)]
@@ -46,17 +49,15 @@ impl Serving {
             }
             Request::CommitLog { log } => return Ok(encode(&adopted.commit(&log).await, &[])),
             Request::AboutLog { log, question } => {
-                // A log whose manifest cannot be read is on the disk, but not in custody.
-                let path = adopted.dir.path_of(&log);
-                let is_sent = self.custodian.with(|custody, _| custody.is_sent(&log));
-                let reply = match custodian::about_log(log, question) {
+                let reply = match custodian::about_log(log.clone(), question) {
                     Some(question) => Some(ask(question).await),
                     None => None,
                 };
-                let reply =
-                    reply.filter(|it| is_sent || !matches!(it, Reply::Sent) || !path.exists());
+                let reply = reply
+                    .filter(|reply| !matches!(reply, Reply::Sent) || !self.is_unreadable(&log));
                 return Ok(custodian::encoded(reply.unwrap_or(Reply::Failed)));
             }
+            Request::Watch(watch) => return Ok(encode(&self.watch(watch).await, &[])),
             Request::LogMoved { from, to } => Question::Hear(Notice::Moved { from, to }),
             Request::Left { node } => Question::Hear(Notice::Left { node }),
             Request::LogStays { node } => Question::Hear(Notice::Stays { node }),
@@ -75,5 +76,33 @@ impl Serving {
             | Request::PassOn { .. } => return Err("it is stopping".to_owned()),
         };
         Ok(custodian::encoded(ask(question).await))
+    }
+
+    async fn watch(&self, watch: Watch) -> Option<Status> {
+        let logs = Vec::from_iter(watch.logs.iter().map(|watched| watched.log.clone()));
+        let reply = self
+            .custodian
+            .call(|custody, now| custody.answer(Question::Watch(watch), now));
+        let Reply::Status(mut status) = reply.await else {
+            return None;
+        };
+        let mut has_unreadable = false;
+        for (log, state) in logs.iter().zip(&mut status.logs) {
+            if *state == LogStatus::Sent && log.as_ref().is_some_and(|id| self.is_unreadable(id)) {
+                *state = LogStatus::Failed;
+                has_unreadable = true;
+            }
+        }
+        // Custody answers at once for such a log, so the asker would come back again and again.
+        if has_unreadable {
+            tokio::time::sleep(UNREADABLE_PAUSE).await;
+        }
+        Some(status)
+    }
+
+    /// A log whose manifest cannot be read is on the disk, but custody calls it sent.
+    fn is_unreadable(&self, log: &str) -> bool {
+        self.adopted.dir.path_of(log).exists()
+            && !self.custodian.with(|custody, _| custody.is_sent(log))
     }
 }

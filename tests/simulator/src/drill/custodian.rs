@@ -17,6 +17,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 const ANSWER_TIMEOUT_MS: Ms = 5 * SECOND;
+/// The same for a watch, once the peer has it.
+const WATCH_TIMEOUT_MS: Ms = 15 * SECOND;
 /// The same for questions about targets.
 const BRIEF_TIMEOUT_MS: Ms = 2 * SECOND;
 
@@ -120,6 +122,15 @@ impl Drill {
         self.deliver(asker, Input::Answer(ticket, Reply::Failed));
     }
 
+    /// Resets the streams on which peers wait for a process that has ended.
+    pub(super) fn reset_streams(&mut self, id: NodeId) {
+        for asker in std::mem::take(&mut self.nodes[id].errands.askers).into_values() {
+            if !self.is_cut(id, asker.0.0) {
+                self.refuse(asker);
+            }
+        }
+    }
+
     fn reply(&mut self, id: NodeId, ticket: Ticket, reply: Reply) {
         self.on_custody(id, |custody, now| custody.reply(ticket, reply, now));
     }
@@ -141,11 +152,7 @@ impl Drill {
         let node = &mut self.nodes[id];
         match input {
             // These need the control loop.
-            Input::Question(Some(asker), Question::Marks(None, _) | Question::Lacking(None, _))
-            | Input::Arrival(asker, _)
-            | Input::Lend(asker, _)
-                if !node.is_serving() =>
-            {
+            Input::Arrival(asker, _) | Input::Lend(asker, _) if !node.is_serving() => {
                 self.refuse(asker)
             }
             Input::Settle if !node.is_serving() => {}
@@ -165,6 +172,15 @@ impl Drill {
                 }
             }
             Input::Question(asker, question) => {
+                if let (Some((asker, ticket)), Question::Watch(_)) = (asker, &question) {
+                    let errands = &mut self.nodes[asker.0].errands;
+                    let until_ms = self.now_ms + WATCH_TIMEOUT_MS;
+                    errands
+                        .asked
+                        .entry(ticket)
+                        .and_modify(|asked| asked.0 = until_ms);
+                }
+                let node = &mut self.nodes[id];
                 let ticket = node.custody.answer(question, now(self.now_ms));
                 (node.errands.askers).extend(asker.map(|asker| (ticket, asker)));
                 self.carry_out(id);
@@ -239,6 +255,13 @@ impl Drill {
                 let input = Input::Question(Some((me, ticket)), question);
                 self.ask(id, &peer, (ticket, Reply::Failed), input);
             }
+            Effect::Withdraw(ticket) => {
+                return node
+                    .errands
+                    .asked
+                    .remove(&ticket)
+                    .map(|(_, reply)| (ticket, reply));
+            }
             Effect::TellShards(..)
             | Effect::Deliver(..)
             | Effect::Borrow(..)
@@ -293,6 +316,7 @@ impl Drill {
                     .askers
                     .values()
                     .all(|it| *it != (asker, ticket))
+                    && !self.is_cut(id, asker.0)
                 {
                     self.deliver(asker, Input::Answer(ticket, reply));
                 }
@@ -354,10 +378,10 @@ impl Drill {
             }
             Effect::AskShards(_, log, ShardQuestion::Hold { fence, targets, .. }) => {
                 let keys = Vec::from_iter(targets.iter().flat_map(|keys| keys.iter()));
-                let source = self.nodes[id].custody.source_of(*fence).cloned();
+                let source = format!("{:?}", self.nodes[id].custody.sources_of(*fence));
                 self.note(
                     id,
-                    format_args!("closes {fence} in {log:?} behind {source:?} for {keys:x?}"),
+                    format_args!("closes {fence} in {log:?} behind {source} for {keys:x?}"),
                 );
             }
             Effect::Copy {
@@ -376,7 +400,7 @@ impl Drill {
                     );
                 }
             }
-            Effect::Finished(_, Reply::Marks(_)) | Effect::Tell(..) | Effect::Note(_) => {
+            Effect::Finished(_, Reply::Status(_)) | Effect::Tell(..) | Effect::Note(_) => {
                 self.note(id, format_args!("{effect:?}"));
             }
             _ => {}

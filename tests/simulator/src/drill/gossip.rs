@@ -83,7 +83,7 @@ impl Drill {
         node.shard.is_paused = node.state.is_standing_still();
     }
 
-    fn is_cut(&self, a: NodeId, b: NodeId) -> bool {
+    pub(super) fn is_cut(&self, a: NodeId, b: NodeId) -> bool {
         a != b
             && [a, b]
                 .iter()

@@ -198,6 +198,7 @@ impl Drill {
             if self.is_disk_full(id) || self.nodes[id].are_runs_old {
                 self.books.ends_on_full_disk_ms.push(self.now_ms);
             }
+            self.reset_streams(id);
             self.note(id, format_args!("has ended"));
         }
     }

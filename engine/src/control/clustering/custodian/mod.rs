@@ -1,6 +1,7 @@
 //! Runs the node's `Custody`: gives it the time, and carries out its effects on the shards, the
 //! peers and the disk.
 
+mod polling;
 mod shards;
 mod wire;
 
@@ -14,7 +15,8 @@ use crate::task;
 use futures_util::future::join_all;
 use ringscrape_cluster::Now;
 use ringscrape_custody::{
-    Custody, Earlier, Effect, LogId, Manifest, Note, Question, Reply, SavedFences, Ticket,
+    Custody, Earlier, Effect, LogId, LogStatus, Manifest, Note, Question, Reply, SavedFences,
+    Status, Ticket,
 };
 use ringscrape_runtime::clock;
 use ringscrape_shard::internal::{Mailbox, Message};
@@ -64,6 +66,8 @@ struct State {
     custody: Custody,
     queues: BTreeMap<LogId, Queue>,
     callers: BTreeMap<Ticket, oneshot::Sender<Reply>>,
+    /// Dropping one withdraws the question with this ticket.
+    asked: BTreeMap<Ticket, oneshot::Sender<()>>,
     /// Set when the node departs.
     mover: Option<Arc<LogMover>>,
     is_save_failing: bool,
@@ -106,6 +110,7 @@ impl Custodian {
             custody: Custody::new(&me, shard_count, earlier, now()),
             queues: BTreeMap::new(),
             callers: BTreeMap::new(),
+            asked: BTreeMap::new(),
             mover: None,
             is_save_failing: false,
         };
@@ -268,7 +273,24 @@ impl Custodian {
                 self.0.needs_jobs.notify_one();
                 return None;
             }
-            Effect::AskPeer(ticket, node, question) => (ticket, self.ask(node, question)),
+            Effect::AskPeer(ticket, node, question) => {
+                let (wanted, withdrawn) = oneshot::channel();
+                state.asked.insert(ticket, wanted);
+                let this = self.clone();
+                let asking = async move {
+                    let reply = tokio::select! {
+                        reply = this.ask(&node, question) => reply,
+                        _ = withdrawn => Reply::Failed,
+                    };
+                    this.lock().asked.remove(&ticket);
+                    reply
+                };
+                (ticket, Box::pin(asking))
+            }
+            Effect::Withdraw(ticket) => {
+                state.asked.remove(&ticket);
+                return None;
+            }
             Effect::Tell(ticket, nodes, notice) => {
                 let told = async move { Some(peers?.tell(&nodes, &notice.into()).await) };
                 let reply = async { told.await.map_or(Reply::Failed, Reply::Told) };
@@ -328,15 +350,19 @@ impl Custodian {
     }
 
     /// Without a cluster, no other node can answer, so none is waited for.
-    fn ask(&self, node: String, question: Question) -> Finishing {
-        let this = self.clone();
-        Box::pin(async move {
-            match this.0.peers.clone() {
-                Some(peers) => wire::ask(peers, node, question).await,
-                None if node == this.0.me => this.call(|it, now| it.answer(question, now)).await,
-                None => Reply::Unsupported,
+    async fn ask(&self, node: &str, question: Question) -> Reply {
+        match (&self.0.peers, question) {
+            (Some(peers), question) => wire::ask(peers, node, question).await,
+            (None, question) if node == self.0.me => {
+                self.call(|custody, now| custody.answer(question, now))
+                    .await
             }
-        })
+            (None, Question::Watch(watch)) => Reply::Status(Status {
+                logs: vec![LogStatus::Sent; watch.logs.len()],
+                ..Status::default()
+            }),
+            (None, _) => Reply::Unsupported,
+        }
     }
 
     fn save(&self, path: PathBuf, content: &impl Serialize) -> Finishing {

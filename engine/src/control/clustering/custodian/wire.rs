@@ -38,11 +38,26 @@ fn from_wire(marks: Vec<peers::Mark>) -> Vec<Mark> {
     Vec::from_iter((marks.into_iter()).map(|peers::Mark { id, ends }| Mark { id, ends }))
 }
 
-/// Asks another node.
-pub(super) async fn ask(peers: Arc<GossipPeers>, node: String, question: Question) -> Reply {
-    let to = (&*peers, node.as_str());
+/// Asks another node, in the way that its release understands.
+pub(super) async fn ask(peers: &GossipPeers, node: &str, question: Question) -> Reply {
+    match (ask_once(peers, node, question.clone()).await, question) {
+        (Reply::Unsupported, Question::Watch(watch)) => {
+            super::polling::watch(peers, node, &watch).await
+        }
+        (reply, _) => reply,
+    }
+}
+
+pub(super) async fn ask_once(peers: &GossipPeers, node: &str, question: Question) -> Reply {
+    let to = (peers, node);
     let done = |()| Reply::Done;
     let reply = match question {
+        // It has only the stream's own time limits, which begin once it has left this node.
+        Question::Watch(watch) => {
+            let request = Request::Watch(watch);
+            let status = requests::ask(peers, node, (&request, &[]), Duration::MAX).await;
+            status.map(|status: Option<_>| status.map_or(Reply::Failed, Reply::Status))
+        }
         Question::Marks(log, ids) => ask_about(to, log, peers::Question::Marks(ids)).await,
         Question::Lacking(log, marks) => {
             ask_about(to, log, peers::Question::Lacking(to_wire(marks))).await
