@@ -1,12 +1,13 @@
 //! Runs the simulated drill for a range of seeds on several threads, and prints what went wrong.
 
-use clap::Args;
-use ringscrape_simulator::drill::{self, Limit, Mode, Outcome, Verdict};
+use clap::{Args, ValueEnum};
+use ringscrape_simulator::drill::{self, Limit, Mode, Outcome, Scenario, Size, Verdict};
 use std::collections::BTreeMap;
 use std::fmt::Write as _;
 use std::io::Write as _;
 use std::num::NonZeroUsize;
 use std::process::ExitCode;
+use std::sync::Mutex;
 
 /// Which seeds to run.
 #[derive(Debug, Args)]
@@ -32,6 +33,16 @@ pub(crate) struct Seeds {
     /// Let a sender push to each node, and check that all that was acknowledged arrives.
     #[arg(long, conflicts_with_all = ["shaped", "long", "week"])]
     pushed: bool,
+    /// Run the scenarios of a large cluster with this many nodes, and check its requests.
+    #[arg(long, conflicts_with_all = ["shaped", "long", "week", "pushed", "with"])]
+    #[arg(value_parser = clap::value_parser!(u16).range(3..drill::NODES_LIMIT as i64))]
+    nodes: Option<u16>,
+    /// The number of its targets [default: 20 for each node].
+    #[arg(long, requires = "nodes")]
+    targets: Option<usize>,
+    /// Run only these of its scenarios.
+    #[arg(long, requires = "nodes", value_delimiter = ',')]
+    scenario: Vec<Scenario>,
     /// Run only the seeds whose faults have all these words, as in `Join,RestartAll`.
     #[arg(long, value_delimiter = ',', conflicts_with_all = ["long", "week"])]
     with: Vec<String>,
@@ -48,32 +59,24 @@ impl Seeds {
         let seeds = seeds.filter(|seed| {
             (self.with.iter()).all(|word| drill::faults_of(*seed).contains(word.as_str()))
         });
-        let run = if self.shaped {
-            drill::run_shaped
-        } else if self.pushed {
-            drill::run_pushed
-        } else if self.week {
-            drill::run_week
-        } else if self.long {
-            drill::run_long
-        } else {
-            drill::run
+        let scenarios = match (self.nodes, &self.scenario[..]) {
+            (None, _) => vec![None],
+            (_, []) => Scenario::value_variants()
+                .iter()
+                .copied()
+                .map(Some)
+                .collect(),
+            (_, chosen) => chosen.iter().copied().map(Some).collect(),
         };
-        let run_share = |index| {
-            let share = seeds.clone().skip(index).step_by(threads);
-            Vec::from_iter(
-                share
-                    .map(|seed| run(seed, self.verbose))
-                    .inspect(|outcome| {
-                        if self.verbose || outcome.verdict() != Verdict::Passed {
-                            let _ = write!(std::io::stdout().lock(), "{outcome}");
-                        }
-                    }),
-            )
+        let runs = seeds.flat_map(|seed| scenarios.iter().map(move |scenario| (seed, *scenario)));
+        let runs = &Mutex::new(runs);
+        let next = || runs.lock().ok()?.next();
+        let run_share = move || {
+            let share = std::iter::from_fn(next);
+            Vec::from_iter(share.map(|(seed, scenario)| self.run_one(seed, scenario)))
         };
         let mut outcomes: Vec<Outcome> = std::thread::scope(|scope| {
-            let running =
-                Vec::from_iter((0..threads).map(|index| scope.spawn(move || run_share(index))));
+            let running = Vec::from_iter((0..threads).map(|_| scope.spawn(run_share)));
             let ended = running.into_iter().map(|thread| thread.join());
             ended
                 .flat_map(|result| result.unwrap_or_else(|panic| std::panic::resume_unwind(panic)))
@@ -85,6 +88,33 @@ impl Seeds {
             true => ExitCode::SUCCESS,
             false => ExitCode::FAILURE,
         }
+    }
+
+    /// Runs one seed, and prints what is wrong with it.
+    fn run_one(&self, seed: u64, scenario: Option<Scenario>) -> Outcome {
+        let outcome = match self.nodes.map(usize::from).zip(scenario) {
+            Some((nodes, scenario)) => {
+                let targets = self.targets.unwrap_or(20 * nodes);
+                drill::run_large(seed, Size { nodes, targets }, scenario, self.verbose)
+            }
+            None if self.shaped => drill::run_shaped(seed, self.verbose),
+            None if self.pushed => drill::run_pushed(seed, self.verbose),
+            None if self.week => drill::run_week(seed, self.verbose),
+            None if self.long => drill::run_long(seed, self.verbose),
+            None => drill::run(seed, self.verbose),
+        };
+        let mut out = std::io::stdout().lock();
+        if self.verbose || outcome.verdict() != Verdict::Passed {
+            let _ = write!(out, "{outcome}");
+        }
+        if let Some(scenario) = scenario {
+            let _ = writeln!(
+                out,
+                "seed {seed}, {scenario:?}: {}",
+                outcome.costs.join("; ")
+            );
+        }
+        outcome
     }
 
     /// What to print, and whether all is well.
@@ -102,8 +132,11 @@ impl Seeds {
         };
         let mut is_too_often = false;
         for (limit, seeds) in limits {
-            // The ceilings are shares of all seeds.
-            if self.with.is_empty() && seeds.len() > limit.runs_max(mode, outcomes.len()) {
+            // The ceilings are shares of all seeds of five nodes.
+            if self.with.is_empty()
+                && self.nodes.is_none()
+                && seeds.len() > limit.runs_max(mode, outcomes.len())
+            {
                 is_too_often = true;
                 text += "too often: ";
             }

@@ -1,6 +1,7 @@
 //! Runs the first seeds of the simulated drill. `cargo xtask test --deep` runs others.
 
-use ringscrape_simulator::drill::{self, Outcome, Verdict};
+use clap::ValueEnum;
+use ringscrape_simulator::drill::{self, Outcome, Scenario, Size, Verdict};
 
 /// Runs all `seeds`, and then reports each that has broken a rule.
 fn all_pass(run: fn(u64, bool) -> Outcome, seeds: impl IntoIterator<Item = u64>) -> Vec<Outcome> {
@@ -219,6 +220,22 @@ const RARE_LONG: &[u64] = &[
 #[ignore = "takes minutes; runs with --deep"]
 fn rare_long_faults_break_no_rule() {
     all_pass(drill::run_long, RARE_LONG.iter().copied());
+}
+
+#[test]
+fn forty_nodes_keep_their_budgets_of_requests() {
+    let size = Size {
+        nodes: 40,
+        targets: 800,
+    };
+    for scenario in Scenario::value_variants() {
+        let outcome = drill::run_large(1, size, *scenario, false);
+        assert_eq!(
+            outcome.verdict(),
+            Verdict::Passed,
+            "{scenario:?}: {outcome}"
+        );
+    }
 }
 
 #[test]

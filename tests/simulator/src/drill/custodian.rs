@@ -3,9 +3,9 @@
 //! the others longer.
 
 use super::limits::Limit;
-use super::node::{Phase, Process};
+use super::node::{Phase, Process, id_of};
 use super::plan::Kind;
-use super::{Drill, Ms, SECOND, now};
+use super::{Drill, Ms, SECOND, STEP_MS, now};
 use crate::network::NodeId;
 use ringscrape_cluster::Now;
 use ringscrape_custody::{
@@ -19,8 +19,14 @@ use std::sync::Arc;
 const ANSWER_TIMEOUT_MS: Ms = 5 * SECOND;
 /// The same for a watch, once the peer has it.
 const WATCH_TIMEOUT_MS: Ms = 15 * SECOND;
+/// The same for connecting to a host that swallows connections.
+const CONNECT_TIMEOUT_MS: Ms = 2 * SECOND;
 /// The same for questions about targets.
 const BRIEF_TIMEOUT_MS: Ms = 2 * SECOND;
+
+/// What a request costs each end, and by what factor that grows on a throttled node.
+const REQUEST_US: i64 = 750;
+const THROTTLING: i64 = 30;
 
 /// What a process has under way for its `Custody`.
 #[derive(Default)]
@@ -109,13 +115,32 @@ impl Drill {
             };
         (self.nodes[id].errands.asked).insert(ticket, (until_ms, failure));
         // A node knows no addresses before it has joined.
-        match self
+        let reached = self
             .reached(id, peer)
-            .filter(|_| self.nodes[id].state.digest() != 0)
-        {
-            Some(peer) => self.deliver(self.nodes[peer].process(), input),
+            .filter(|_| self.nodes[id].state.digest() != 0);
+        let (busy_ms, host) = (self.charge(id, reached), id_of(peer));
+        match reached {
+            Some(peer) => self.deliver_after(self.nodes[peer].process(), input, busy_ms),
+            None if self.nodes[host].is_host_gone || self.is_cut(id, host) => {
+                let asked = self.nodes[id].errands.asked.entry(ticket);
+                asked.and_modify(|asked| asked.0 = self.now_ms + CONNECT_TIMEOUT_MS);
+            }
             None => self.refuse((self.nodes[id].process(), ticket)),
         }
+    }
+
+    /// Counts a request of node `id`, and charges it to both ends. Returns for how many whole steps
+    /// it waits for their CPUs.
+    pub(super) fn charge(&mut self, id: NodeId, peer: Option<NodeId>) -> Ms {
+        self.requests[id] += 1;
+        let (now_us, mut busy_us) = (self.now_ms * 1_000, 0);
+        for end in [id].into_iter().chain(peer) {
+            let factor = self.fault(Kind::Throttled, end).map_or(1, |_| THROTTLING);
+            let until_us = &mut self.nodes[end].busy_until_us;
+            *until_us = now_us.max(*until_us) + factor * REQUEST_US;
+            busy_us += *until_us - now_us;
+        }
+        busy_us / 1_000 / STEP_MS * STEP_MS
     }
 
     fn refuse(&mut self, (asker, ticket): (Process, Ticket)) {
@@ -125,7 +150,7 @@ impl Drill {
     /// Resets the streams on which peers wait for a process that has ended.
     pub(super) fn reset_streams(&mut self, id: NodeId) {
         for asker in std::mem::take(&mut self.nodes[id].errands.askers).into_values() {
-            if !self.is_cut(id, asker.0.0) {
+            if !self.nodes[id].is_host_gone && !self.is_cut(id, asker.0.0) {
                 self.refuse(asker);
             }
         }
@@ -136,13 +161,17 @@ impl Drill {
     }
 
     fn deliver(&mut self, to: Process, input: Input) {
+        self.deliver_after(to, input, 0);
+    }
+
+    fn deliver_after(&mut self, to: Process, input: Input, busy_ms: Ms) {
         let delay_ms = match input {
             Input::Answer(..) if self.loses_answer(to.0) => return,
             Input::Arrival(..) | Input::Lend(..) | Input::Settle => 0,
             Input::Answer(_, Reply::Done | Reply::Lent(_)) => 0,
             _ => self.delay_ms(),
         };
-        let (at_ms, node) = (self.now_ms + delay_ms, &mut self.nodes[to.0]);
+        let (at_ms, node) = (self.now_ms + busy_ms + delay_ms, &mut self.nodes[to.0]);
         if node.process() == to {
             node.errands.inbox.push((at_ms, input));
         }
@@ -207,7 +236,9 @@ impl Drill {
     fn tell(&mut self, id: NodeId, ticket: Ticket, peers: Vec<String>, notice: &Notice) {
         let (mut told, mut over_ms) = (BTreeSet::new(), self.now_ms + self.delay_ms());
         for peer_name in peers {
-            let Some(peer) = self.reached(id, &peer_name) else {
+            let peer = self.reached(id, &peer_name);
+            over_ms = over_ms.max(self.now_ms + self.charge(id, peer));
+            let Some(peer) = peer else {
                 continue;
             };
             let hear = Input::Question(None, Question::Hear(notice.clone()));
@@ -356,8 +387,14 @@ impl Drill {
                 let is_slow = peers.clone().flatten().any(|it| !self.nodes[it].is_up());
                 let peers =
                     Vec::from_iter(peers.map(|it| it.filter(|it| self.nodes[*it].is_serving())));
+                let busy_ms = peers.iter().map(|peer| self.charge(id, *peer)).max();
                 let reply = Input::Reply(ticket, Reply::Owners(self.owners(id, &peers, &targets)));
-                let at_ms = self.now_ms + if is_slow { BRIEF_TIMEOUT_MS } else { 0 };
+                let at_ms = self.now_ms
+                    + if is_slow {
+                        BRIEF_TIMEOUT_MS
+                    } else {
+                        busy_ms.unwrap_or(0)
+                    };
                 self.nodes[id].errands.inbox.push((at_ms, reply));
             }
             Effect::Settle => self.deliver(me, Input::Settle),

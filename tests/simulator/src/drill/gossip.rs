@@ -10,6 +10,11 @@ use ringscrape_custody::Custody;
 
 /// How often a node probes a peer, and tries its join addresses.
 const PROBE_MS: Ms = DETECTION_MS / 4;
+/// While the table of a large cluster changes, a node sends so many more datagrams, this often.
+const SPREAD_PEERS: usize = 3;
+const SPREAD_MS: Ms = 200;
+/// How many join addresses a node tries at once.
+const JOIN_PEERS: usize = 6;
 /// How long a node that had peers looks for them before it founds a cluster.
 const FOUNDING_MS: Ms = 30_000;
 /// The same for a node with a new disk.
@@ -38,6 +43,11 @@ impl Drill {
                 _ => self.probe(id, peer),
             }
         }
+        if age_ms % SPREAD_MS < self.step_ms && self.nodes[id].state.is_spreading(now) {
+            for peer in self.some_peers(SPREAD_PEERS) {
+                self.ping(id, peer);
+            }
+        }
         if std::mem::take(&mut self.nodes[id].has_news) {
             for (name, _) in self.nodes[id].state.to_exchange_with(now) {
                 if let Some(peer) = self.reached(id, &name) {
@@ -48,9 +58,18 @@ impl Drill {
         self.take_events(id);
     }
 
-    /// Tries all join addresses, and may found a cluster if a node answers or none has for long.
+    /// So many nodes by chance, or all if there are no more.
+    fn some_peers(&mut self, count: usize) -> Vec<NodeId> {
+        match self.nodes.len() {
+            all if all <= count => Vec::from_iter(0..all),
+            all => Vec::from_iter((0..count).map(|_| self.random.below(all as u64) as usize)),
+        }
+    }
+
+    /// Tries the join addresses, and may found a cluster if a node answers or none has for long.
     fn join(&mut self, id: NodeId) {
-        let answered = (0..self.nodes.len()).filter(|peer| self.exchange(id, *peer).is_some());
+        let peers = self.some_peers(JOIN_PEERS).into_iter();
+        let answered = peers.filter(|peer| self.exchange(id, *peer).is_some());
         let (has_answer, node) = (answered.count() > 0, &mut self.nodes[id]);
         let delay_ms = match node.run.earlier().peers.is_empty() && !node.run.earlier().was_last {
             true => FIRST_NODE_MS,
@@ -111,6 +130,10 @@ impl Drill {
                 .state
                 .down(&name, incarnation, now(self.now_ms));
         }
+        self.ping(id, peer);
+    }
+
+    fn ping(&mut self, id: NodeId, peer: NodeId) {
         if self.speaks(peer) && !self.is_cut(id, peer) {
             self.contact(id, peer);
             self.contact(peer, id);
@@ -130,11 +153,15 @@ impl Drill {
             .flat_map(|it| self.fault(Kind::Partition, it));
         let spoke_ms = cuts.fold(spoke_ms, |ms, cut| ms.min(cut.from_ms));
         // What a peer has become behind a partition cannot be known.
-        let known = self.nodes[id].verdicts[peer].filter(|_| self.is_cut(id, peer));
+        let known = self.nodes[id]
+            .verdicts
+            .get(&peer)
+            .filter(|_| self.is_cut(id, peer));
         let incarnation = known.map_or(incarnation, |it| it.0);
         let silent_ms = self.now_ms - spoke_ms.max(self.nodes[id].started_ms);
-        let verdict = Some((incarnation, is_up));
-        if self.nodes[id].verdicts[peer] == verdict || !is_up && silent_ms < DETECTION_MS - PROBE_MS
+        let verdict = (incarnation, is_up);
+        if self.nodes[id].verdicts.get(&peer) == Some(&verdict)
+            || !is_up && silent_ms < DETECTION_MS - PROBE_MS
         {
             return;
         }
@@ -143,7 +170,8 @@ impl Drill {
         }
         let name = self.nodes[peer].name.clone();
         let (now, node) = (now(self.now_ms), &mut self.nodes[id]);
-        (node.verdicts[peer], node.has_news) = (verdict, true);
+        node.verdicts.insert(peer, verdict);
+        node.has_news = true;
         match is_up {
             true => node.state.up(&name, incarnation, now),
             false => node.state.down(&name, incarnation, now),
@@ -159,7 +187,7 @@ impl Drill {
         for peer in (0..self.nodes.len()).filter(|peer| *peer != id) {
             if self.speaks(peer) && !self.is_cut(id, peer) {
                 let node = &mut self.nodes[peer];
-                node.verdicts[id] = Some((incarnation, false));
+                node.verdicts.insert(id, (incarnation, false));
                 node.state.down(&name, incarnation, now(self.now_ms));
             }
         }

@@ -74,7 +74,11 @@ impl Drill {
         };
         for (name, is_active) in running.into_iter().take(asked.count) {
             let peer = self.reached(id, &name);
-            if let Some(peer) = peer.filter(|it| self.nodes[*it].is_serving()) {
+            let busy_ms = self.charge(id, peer);
+            over_ms = over_ms.max(self.now_ms + busy_ms.min(ANSWER_TIMEOUT_MS));
+            let answers =
+                |peer: &NodeId| self.nodes[*peer].is_serving() && busy_ms < ANSWER_TIMEOUT_MS;
+            if let Some(peer) = peer.filter(answers) {
                 let sent = self.report(peer).without_jobs_like(&own.digests());
                 peers.push((name.into(), Some(sent.with_jobs_of(&own))));
             } else if is_active {

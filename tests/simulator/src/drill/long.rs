@@ -100,8 +100,8 @@ impl Planner {
     }
 }
 
-/// Each log waits for the one before it, and asks about that once a second.
-fn catch_up_ms(outage_ms: Ms, logs: usize) -> Ms {
+/// Each log waits for the one before it, whose holder looks at it once a second.
+pub(super) fn catch_up_ms(outage_ms: Ms, logs: usize) -> Ms {
     (outage_ms / 100 / SECOND + 2 * logs as Ms) * SECOND
 }
 

@@ -1,9 +1,9 @@
-//! Simulates five nodes with their discovery, logs and senders under two or three overlapping
-//! faults, and checks what reaches the receiver.
+//! Simulates a cluster with its discovery, logs and senders under overlapping faults, and checks
+//! what reaches the receiver.
 //!
 //! `README.md` says which parts are the product's code and which are modelled. In reading order:
 //!
-//! - `setup`, `plan`, `long`, `play`: the configuration and the faults.
+//! - `setup`, `plan`, `long`, `large`, `play`: the configuration and the faults.
 //! - `targets`, `books`, `scrapes`, `receiver`: the targets, their scrapes, and where those go.
 //! - `shaping`, `pages`, `database`: the same for runs with aggregation and downsampling.
 //! - `pushes`: the senders of runs with pushes.
@@ -23,6 +23,7 @@ mod handovers;
 mod health;
 mod job;
 mod judge;
+mod large;
 mod limits;
 mod long;
 mod node;
@@ -46,7 +47,9 @@ use books::Books;
 use database::Database;
 use judge::Watch;
 pub use judge::{Outcome, Verdict};
+pub use large::{Scenario, Size};
 pub use limits::{Limit, Mode, inexact_runs_max};
+pub use node::NEW_NAME as NODES_LIMIT;
 use node::Node;
 use plan::{Fault, Kind, NODES};
 use posting::Flight;
@@ -92,6 +95,12 @@ struct Drill {
     /// Those that last at present.
     lasting: Vec<Fault>,
     long: long::Long,
+    /// How long after the start all nodes must scrape.
+    warm_ms: Ms,
+    /// Only a large run has any.
+    budgets: Vec<large::Budget>,
+    /// How many requests each node has made in the present part of the run.
+    requests: Vec<usize>,
     /// The node that a rolling restart is at, and since when.
     restarting: Option<(NodeId, Ms)>,
     /// Each killed process's node, and the time.
@@ -156,6 +165,13 @@ pub fn run_week(seed: u64, tells: bool) -> Outcome {
     drill.finish(seed)
 }
 
+/// Runs one scenario in a cluster of this size, and checks its requests too.
+pub fn run_large(seed: u64, size: Size, scenario: Scenario, tells: bool) -> Outcome {
+    let mut drill = Drill::sized(seed, size, tells);
+    drill.plan_large(scenario);
+    drill.finish(seed)
+}
+
 impl Drill {
     fn new(seed: u64, tells: bool) -> Self {
         let mut drill = Self::unstarted(seed, tells);
@@ -175,17 +191,25 @@ impl Drill {
     }
 
     fn unstarted(seed: u64, tells: bool) -> Self {
+        let size = Size {
+            nodes: NODES,
+            targets: targets::INSTANCES,
+        };
+        Self::sized(seed, size, tells)
+    }
+
+    fn sized(seed: u64, size: Size, tells: bool) -> Self {
         let mut random = Random::new(seed);
         let mut faults = plan::plan(&mut random);
         faults.extend(plan::reload(&faults, &mut Random::new(!seed)));
         let setup = Setup::draw(&mut random).with_protocols(&mut Random::new(seed).fork());
         disk::NOW_MS.set(START_MS);
-        let world = World::new(&mut random, START_MS);
+        let world = World::new(size.targets, &mut random, START_MS);
         let mut books = Books::default();
         books.accounts.resize(world.lives.len(), Default::default());
-        let mut nodes = Vec::from_iter((0..=NODES).map(|id| Node::new(id, None, 0, START_MS)));
+        let mut nodes = Vec::from_iter((0..=size.nodes).map(|id| Node::new(id, None, 0, START_MS)));
         // The others start once the first node scrapes alone.
-        for node in &mut nodes[1..NODES] {
+        for node in &mut nodes[1..size.nodes] {
             node.start_ms = Some(START_MS + STEP_MS * random.between(20, 24) as Ms);
         }
         Self {
@@ -195,6 +219,9 @@ impl Drill {
             random,
             faults,
             long: Default::default(),
+            warm_ms: plan::WARM_MS,
+            budgets: Vec::new(),
+            requests: vec![0; nodes.len()],
             restarting: None,
             kills: Vec::new(),
             forgets: Vec::new(),
@@ -218,10 +245,11 @@ impl Drill {
 
     /// Plays and judges the run. A panic fails only this seed.
     fn finish(mut self, seed: u64) -> Outcome {
-        match catch_unwind(AssertUnwindSafe(|| self.play_all())) {
-            Ok(()) => self.judge(seed),
-            Err(_) => self.panicked(seed),
-        }
+        let outcome = catch_unwind(AssertUnwindSafe(|| {
+            self.play_all();
+            self.judge(seed)
+        }));
+        outcome.unwrap_or_else(|_| self.panicked(seed))
     }
 
     fn play_all(&mut self) {

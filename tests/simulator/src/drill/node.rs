@@ -4,7 +4,7 @@ use super::custodian::Errands;
 use super::disk::Volume;
 use super::job::Job;
 use super::open_log::OpenLog;
-use super::plan::{Fault, NODES};
+use super::plan::Fault;
 use super::shard::Shard;
 use super::targets::{JOBS, ListId, Target};
 use super::{Ms, SECOND, now};
@@ -23,8 +23,8 @@ use std::sync::Arc;
 pub(super) const DETECTION_MS: Ms = 2 * SECOND;
 const FORGET_AFTER_MS: u64 = 45_000;
 
-/// A node's place in the run is the last digit of its name. A new name adds this to the number.
-pub(super) const NEW_NAME: usize = 10;
+/// A new name adds this to the number in a node's name, so it exceeds the number of nodes.
+pub const NEW_NAME: usize = 1_000;
 
 /// Where a process is between its start and its end.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -70,6 +70,10 @@ pub(super) struct Node {
     pub(super) spoke: Option<(u64, Ms)>,
 
     pub(super) phase: Phase,
+    /// Whether its host has gone with the process, and so swallows connections.
+    pub(super) is_host_gone: bool,
+    /// Until when it is busy with the requests so far, in µs.
+    pub(super) busy_until_us: i64,
     pub(super) paused_ms: Option<Ms>,
     pub(super) started_ms: Ms,
     /// Whether it has the configuration of the restart or the reload.
@@ -84,7 +88,7 @@ pub(super) struct Node {
     /// Whether `state` has had an input since it was asked whom to contact.
     pub(super) has_news: bool,
     /// The failure detector's last verdict on each node: an incarnation, and whether it is up.
-    pub(super) verdicts: [Option<(u64, bool)>; NODES + 1],
+    pub(super) verdicts: BTreeMap<NodeId, (u64, bool)>,
     /// The names and incarnations that have been replaced before it has noticed their end.
     pub(super) vanished: Vec<(String, u64)>,
     pub(super) applied: Arc<Timeline>,
@@ -150,6 +154,8 @@ impl Node {
             spoke: None,
             phase: Phase::Off,
             relay: None,
+            is_host_gone: false,
+            busy_until_us: 0,
             paused_ms: None,
             started_ms: now_ms,
             is_rolled: restart.is_some(),
@@ -241,6 +247,9 @@ impl Node {
 
 /// The node with this name.
 pub(super) fn id_of(name: &str) -> NodeId {
-    let digit = name.bytes().last().unwrap_or_default();
-    usize::from(digit - b'0')
+    let number = name
+        .rsplit('-')
+        .next()
+        .and_then(|digits| digits.parse::<usize>().ok());
+    number.expect("a name has no number") % NEW_NAME
 }

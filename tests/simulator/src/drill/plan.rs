@@ -39,6 +39,8 @@ pub(super) enum Kind {
     LostAnswers,
     /// A process runs only now and then.
     Starved,
+    /// Each request takes a node far more time. Only large runs have this.
+    Throttled,
 }
 
 use Kind::*;
@@ -88,7 +90,7 @@ const BRIEF: [Kind; 8] = [
 /// The faults that end or pause a process. No node gets two of them.
 const STOPS: [Kind; 5] = [Leave, Kill, KillForGood, Pause, CrashLoop];
 
-/// The number of nodes at the start. One more may join.
+/// The number of nodes at the start, except in large runs. One more may join.
 pub(super) const NODES: usize = 5;
 /// The first fault begins after this time, when all nodes scrape.
 pub(super) const WARM_MS: Ms = 12 * SECOND;

@@ -112,6 +112,7 @@ impl Drill {
             }
             Kind::Kill | Kind::KillForGood if is_first => {
                 node.start_ms = (fault.kind == Kind::Kill).then_some(fault.to_ms);
+                node.is_host_gone = fault.kind == Kind::KillForGood;
                 self.crash(id);
                 if fault.kind == Kind::KillForGood {
                     self.lose_disk(id, true);
@@ -174,6 +175,7 @@ impl Drill {
             let keeps_name = fault.kind == Kind::Replace && fault.detail.is_multiple_of(2);
             node.number += if keeps_name { 0 } else { NEW_NAME };
             (node.start_ms, node.is_disk_discarded) = (Some(fault.to_ms), true);
+            node.is_host_gone = fault.kind == Kind::Spot;
             match fault.kind {
                 Kind::Replace => self.terminate(id),
                 _ => self.crash(id),

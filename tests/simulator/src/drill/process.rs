@@ -35,7 +35,7 @@ impl Drill {
         let mut node = Node::new(self.nodes[id].number, restart, self.random.next(), now_ms);
         let former = self.nodes[id].name.clone();
         for peer in self.nodes.iter_mut().filter(|_| former != node.name) {
-            if let Some((incarnation, true)) = peer.verdicts[id].take() {
+            if let Some((incarnation, true)) = peer.verdicts.remove(&id) {
                 peer.vanished.push((former.clone(), incarnation));
             }
         }

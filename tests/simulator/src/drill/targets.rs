@@ -8,7 +8,8 @@ use ringscrape_cluster::{PlacementKey, Slots, TargetKey};
 /// The scrape interval, except in long runs.
 pub(super) const INTERVAL_MS: Ms = 2 * SECOND;
 pub(super) const JOBS: usize = 2;
-const INSTANCES: usize = 60;
+/// The number of targets, except in large runs.
+pub(super) const INSTANCES: usize = 60;
 
 /// A set of one target's series, as bits.
 pub(super) type Series = u8;
@@ -91,13 +92,13 @@ pub(super) struct World {
 }
 
 impl World {
-    pub(super) fn new(random: &mut Random, now_ms: Ms) -> Self {
+    pub(super) fn new(count: usize, random: &mut Random, now_ms: Ms) -> Self {
         let mut world = Self {
             interval_ms: INTERVAL_MS,
             lives: Vec::new(),
             lists: vec![Vec::new()],
         };
-        world.add(INSTANCES, random, now_ms);
+        world.add(count, random, now_ms);
         world
     }
 

@@ -2,7 +2,7 @@
 //! the cluster may take to recover from a fault.
 
 use super::{CATCH_UP_MS, Rule, SICK_MS};
-use crate::drill::plan::{Fault, Kind, WARM_MS};
+use crate::drill::plan::{Fault, Kind};
 use crate::drill::receiver::SeriesId;
 use crate::drill::targets::STEADY;
 use crate::drill::{Drill, Ms, SECOND, START_MS};
@@ -18,7 +18,7 @@ fn allows(fault: &Fault, at_ms: Ms) -> bool {
         Kind::ReceiverOne => (fault.to_ms + CATCH_UP_MS).min(fault.from_ms + SICK_MS),
         Kind::RestartAll if !fault.kills_all() => fault.to_ms + CATCH_UP_MS,
         Kind::Join | Kind::Leave | Kind::Rollout | Kind::Reload | Kind::Targets => return false,
-        Kind::Starved | Kind::Partition => fault.to_ms + SICK_MS,
+        Kind::Starved | Kind::Throttled | Kind::Partition => fault.to_ms + SICK_MS,
         // No node can send a log while it is copied, and one may leave with several.
         Kind::Replace => (fault.to_ms + CATCH_UP_MS).max(fault.from_ms + SICK_MS),
         _ => fault.from_ms + SICK_MS,
@@ -29,7 +29,7 @@ fn allows(fault: &Fault, at_ms: Ms) -> bool {
 impl Drill {
     pub(super) fn check_freshness(&mut self) {
         let now_ms = self.now_ms;
-        if now_ms < START_MS + WARM_MS || self.faults.iter().any(|one| allows(one, now_ms)) {
+        if now_ms < START_MS + self.warm_ms || self.faults.iter().any(|one| allows(one, now_ms)) {
             return;
         }
         let lives = self.world.lives.iter().enumerate();

@@ -5,6 +5,7 @@ mod freshness;
 mod markers;
 mod plain;
 mod pushes;
+mod requests;
 mod results;
 mod samples;
 mod slots;
@@ -86,6 +87,10 @@ enum Rule {
     PushLost,
     /// A sender is still behind long after the last fault.
     PushesRefused,
+    /// A node of a large cluster has made more requests than its budget allows.
+    TooManyRequests,
+    /// One still has a fence long after the last fault.
+    FenceLeft,
     /// An assertion of the product or of the model has failed.
     Panicked,
 }
@@ -110,6 +115,8 @@ pub struct Outcome {
     pub records: usize,
     /// The known limits of the product that the run has met, and the samples that each has cost.
     pub limits: BTreeMap<Limit, usize>,
+    /// How many requests the nodes of a large cluster have made in each part of the run.
+    pub costs: Vec<String>,
     breaches: Breaches,
     faults: Vec<String>,
     story: String,
@@ -126,6 +133,7 @@ pub(super) struct Watch {
     steps: Vec<steps::Step>,
     /// What each store has got, and what the nodes have counted.
     counts: Vec<String>,
+    costs: Vec<String>,
     /// When records were last held back for each of these limits.
     held_for: BTreeMap<Limit, Ms>,
     /// When a node that could not reach its targets last had too few of them to step back.
@@ -155,6 +163,7 @@ impl Drill {
         self.note_causes();
         self.check_freshness();
         self.check_share_given_up();
+        self.check_requests();
     }
 
     /// The processes that could adopt a log now.
@@ -178,7 +187,7 @@ impl Drill {
         }
     }
 
-    pub(super) fn judge(mut self, seed: u64) -> Outcome {
+    pub(super) fn judge(&mut self, seed: u64) -> Outcome {
         for id in 0..self.nodes.len() {
             let fences = format!("{:?}", self.nodes[id].custody);
             self.note(id, format_args!("ends with the fences {fences}"));
@@ -216,6 +225,7 @@ impl Drill {
             seed,
             records: self.books.records.len(),
             limits: watch.limits,
+            costs: watch.costs,
             breaches: watch.breaches,
             faults: self.faults.iter().map(ToString::to_string).collect(),
             story: story.unwrap_or_default(),
@@ -228,6 +238,7 @@ impl Drill {
             seed,
             records: self.books.records.len(),
             limits: BTreeMap::new(),
+            costs: Vec::new(),
             breaches: [(Rule::Panicked, vec![(0, self.now_ms)])].into(),
             faults: self.faults.iter().map(ToString::to_string).collect(),
             story: self.story.unwrap_or_default(),

@@ -4,7 +4,7 @@ use super::excuses::covering;
 use super::{Rule, Watch};
 use crate::drill::books::{End, Record};
 use crate::drill::limits::Limit;
-use crate::drill::plan::{Kind, SILENCES, WARM_MS};
+use crate::drill::plan::{Kind, SILENCES};
 use crate::drill::{Drill, Ms, SECOND, START_MS};
 
 /// A crash is dated back to the last contact, which may be this many slots before it.
@@ -58,7 +58,7 @@ impl Drill {
                     doubtful += i64::from(to_ms - from_ms > self.world.interval_ms);
                     (to_ms - from_ms) / self.world.interval_ms - 1
                 };
-                if count > 0 && to_ms > START_MS + WARM_MS {
+                if count > 0 && to_ms > START_MS + self.warm_ms {
                     (missed, at_ms) = (missed + count, from_ms);
                 }
             }
@@ -77,7 +77,7 @@ impl Drill {
             doubtful += (first_ms - life.added_ms).max(0) / self.world.interval_ms
                 + (end_ms - last_ms).max(0) / self.world.interval_ms;
             // Slots of a new instance that are due after discovery should have found it.
-            let unseen_ms = first_ms - life.added_ms.max(START_MS + WARM_MS) - DISCOVERY_MS;
+            let unseen_ms = first_ms - life.added_ms.max(START_MS + self.warm_ms) - DISCOVERY_MS;
             let is_shifted = scrapes.first().is_some_and(|one| one.target.is_relabelled);
             let unseen = (unseen_ms / self.world.interval_ms - i64::from(is_shifted)).max(0);
             let counted = self.books.accounts[instance].missed as i64;

@@ -39,7 +39,7 @@ fn play_until(drill: &mut Drill, is_reached: impl Fn(&Drill) -> bool) {
     }
 }
 
-fn judged(drill: Drill) -> Vec<Rule> {
+fn judged(mut drill: Drill) -> Vec<Rule> {
     drill.judge(1).breaches.into_keys().collect()
 }
 
@@ -142,6 +142,7 @@ fn a_full_disk_excuses_only_the_slots_of_its_time() {
 fn only_a_little_lateness_and_a_few_miscounted_slots_leave_a_run_inexact() {
     let verdict = |rule, spots: &[(usize, i64)]| {
         let outcome = Outcome {
+            costs: Vec::new(),
             seed: 1,
             records: 0,
             limits: Default::default(),
@@ -385,4 +386,25 @@ fn retention_counts_nothing_as_lost_that_another_url_has_got() {
         missing > 0 && (missing..=missing + late).contains(&counted),
         "{counted} {missing} {late}"
     );
+}
+
+#[test]
+fn a_large_cluster_must_keep_its_budget_and_open_its_fences() {
+    let size = crate::drill::Size {
+        nodes: 8,
+        targets: 40,
+    };
+    let mut drill = Drill::sized(1, size, false);
+    drill.plan_large(crate::drill::Scenario::Crash);
+    let until_ms = drill.long.until_ms;
+    while drill.now_ms < until_ms {
+        drill.now_ms += STEP_MS;
+        if drill.now_ms == until_ms {
+            assert_eq!(watched(&drill), []);
+            drill.requests[0] += 100;
+            drill.on_custody(1, ringscrape_custody::Custody::follow_all);
+        }
+        drill.step();
+    }
+    assert_eq!(watched(&drill), [Rule::TooManyRequests, Rule::FenceLeft]);
 }
