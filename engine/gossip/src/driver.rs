@@ -296,6 +296,8 @@ impl GossipLoop {
                 core.streams.datagrams_unsent += 1;
             }
         }
+        let peers = core.node.alive_count();
+        shared.open.borrow_mut().allow_for(peers);
         let exchanges = std::mem::take(&mut core.out.exchanges);
         for (name, address) in exchanges {
             streams::exchange(&self.shared, name, address);
@@ -311,7 +313,7 @@ impl GossipLoop {
         }
         // Record that there are no peers only once this node is the cluster's sole member, not
         // while peers are merely unreachable.
-        let has_peers = core.node.alive_count() > 0;
+        let has_peers = peers > 0;
         if has_peers || timeline.view_at(clock::now_ms()).members().len() == 1 {
             self.founding.set_has_peers(has_peers);
         }

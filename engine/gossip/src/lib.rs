@@ -5,8 +5,8 @@
 //! stalled shard makes this node look dead. The `cluster` crate implements the protocol; this crate
 //! provides its sockets, clock and files.
 //!
-//! Resource use is bounded: the channels (see `mailbox`), the TCP streams ([`streams::STREAMS_MAX`]
-//! in each direction, each with timeouts) and the frame sizes all have limits.
+//! Resource use is bounded: the channels (see `mailbox`), the TCP streams (see `streams`) and the
+//! frame sizes all have limits.
 
 #![forbid(unsafe_code)]
 

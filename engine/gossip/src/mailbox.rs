@@ -2,8 +2,8 @@
 //!
 //! Both channels (mailboxes) are bounded. The control loop waits if the thread's mailbox is full,
 //! but the thread never waits for the control loop. Instead it queues ownership updates
-//! (`Timeline`) and events (see `waiting`), and refuses other nodes' target handovers and requests.
-//! Requests for the configuration store have their own mailbox.
+//! (`Timeline`) and events (see `waiting`). Other nodes' requests wait in their streams.
+//! Those for the configuration store have their own mailbox.
 
 use ringscrape_cluster::node::Counters;
 use ringscrape_cluster::state::{DesiredState, Event, ForgetError, Snapshot};
@@ -152,7 +152,7 @@ pub struct StreamCounters {
     pub open: u64,
     /// Streams that ended with an error.
     pub failed: u64,
-    /// Streams that were not accepted or opened because too many were open.
+    /// Streams that were not accepted because too many were open.
     pub turned_away: u64,
     /// Datagrams that the operating system refused to send.
     pub datagrams_unsent: u64,

@@ -1,8 +1,11 @@
 //! Reads frames from TCP connections between nodes, called streams, passes them to the protocol's
 //! state machine (`Node`), and writes its replies.
 //!
-//! Each step of a stream has a timeout. At most [`STREAMS_MAX`] streams are open in each direction,
-//! and one IP address may use half of the incoming ones. At either limit, a new stream replaces the
+//! Each step of a stream has a timeout, and the number of streams in each direction has a limit. An
+//! outgoing request waits for a place, and its timeouts begin when it has one. Table exchanges need
+//! none, so requests cannot make a node look dead.
+//!
+//! One IP address may use half of the incoming streams. At either limit, a new stream replaces the
 //! oldest one that has not sent a frame yet, so that silent clients cannot keep other nodes out.
 
 use super::mailbox::{FromGossip, StoreQuestion};
@@ -20,21 +23,19 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
-use tokio::sync::Notify;
-use tokio::sync::oneshot;
+use tokio::sync::{Notify, Semaphore, mpsc, oneshot};
 use tokio::time::timeout;
 use tracing::debug;
 
-/// The maximum number of open streams in each direction.
-pub(crate) const STREAMS_MAX: usize = 64;
-/// The maximum number of incoming streams from one IP address.
-const STREAMS_PER_ADDRESS_MAX: usize = STREAMS_MAX / 2;
+/// Each direction allows so many streams, and so many more for each peer that has been alive.
+pub(crate) const STREAMS_MIN: usize = 64;
+const STREAMS_PER_PEER: usize = 4;
 
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
 /// The timeout for transferring a frame. It is extended by the same amount for each full MiB of the
 /// frame.
 const FRAME_TIMEOUT: Duration = Duration::from_secs(5);
-/// How long the control loop may take to answer another node's target handover or request.
+/// How long the control loop may take to accept and answer another node's handover or request.
 const CONTROL_TIMEOUT: Duration = Duration::from_secs(10);
 /// The most bytes that are allocated for a frame before its data arrives, whatever length its
 /// header claims.
@@ -61,8 +62,12 @@ pub(super) enum StreamError {
 }
 
 /// Counts the TCP connections to and from other nodes that are open.
-#[derive(Debug, Default)]
+#[derive(Debug)]
 pub(super) struct Open {
+    /// The limit for each direction. It does not shrink, since dead hosts hold streams longest.
+    limit: usize,
+    /// The free places for outgoing requests.
+    places: Rc<Semaphore>,
     asking: usize,
     /// The incoming streams, oldest first.
     answering: Vec<Rc<Incoming>>,
@@ -77,12 +82,29 @@ struct Incoming {
     evicted: Notify,
 }
 
+impl Default for Open {
+    fn default() -> Self {
+        Self {
+            limit: STREAMS_MIN,
+            places: Rc::new(Semaphore::new(STREAMS_MIN)),
+            asking: 0,
+            answering: Vec::new(),
+        }
+    }
+}
+
 impl Open {
+    pub(super) fn allow_for(&mut self, peers: usize) {
+        let more = (STREAMS_MIN + STREAMS_PER_PEER * peers).saturating_sub(self.limit);
+        self.limit += more;
+        self.places.add_permits(more);
+    }
+
     /// Makes room for a stream from this address. Returns false if there is none to be made.
     fn make_room(&mut self, from: IpAddr) -> bool {
         let of_address = self.answering.iter().filter(|one| one.from == from);
-        let has_its_share = of_address.count() >= STREAMS_PER_ADDRESS_MAX;
-        if !has_its_share && self.answering.len() < STREAMS_MAX {
+        let has_its_share = of_address.count() >= self.limit / 2;
+        if !has_its_share && self.answering.len() < self.limit {
             return true;
         }
         let may_go =
@@ -117,15 +139,23 @@ impl Drop for Permit {
 }
 
 impl Permit {
-    fn find(shared: &Shared, incoming: Option<Rc<Incoming>>) -> Option<Self> {
-        let mut open = shared.open.borrow_mut();
-        match &incoming {
-            None if open.asking < STREAMS_MAX => open.asking += 1,
-            Some(new) if open.make_room(new.from) => open.answering.push(new.clone()),
-            _ => return None,
+    fn outgoing(shared: &Shared) -> Self {
+        shared.open.borrow_mut().asking += 1;
+        Self {
+            shared: shared.clone(),
+            incoming: None,
         }
-        let shared = shared.clone();
-        Some(Self { shared, incoming })
+    }
+
+    fn incoming(shared: &Shared, new: Rc<Incoming>) -> Option<Self> {
+        let mut open = shared.open.borrow_mut();
+        open.make_room(new.from).then(|| {
+            open.answering.push(new.clone());
+            Self {
+                shared: shared.clone(),
+                incoming: Some(new),
+            }
+        })
     }
 }
 
@@ -152,22 +182,20 @@ pub(super) fn exchange(shared: &Shared, name: Arc<str>, address: SocketAddr) {
     });
 }
 
-/// Completes when nobody waits for the reply to a request any more. The request is delivered all
-/// the same, and then its stream is closed, so that the other node may stop working on it.
+/// Completes when nobody waits for the reply to a request any more. One that has a place is
+/// delivered all the same. Then its stream is closed, so that the peer may stop working on it.
 type Withdrawn<'a> = Pin<&'a mut dyn Future<Output = ()>>;
 
 /// Opens a TCP connection to another node and runs the protocol on it to the end. Returns the
 /// peer's reply if the connection carries a request (`Question`).
-pub(super) async fn ask(
+async fn ask(
     shared: &Shared,
     peer: (&str, SocketAddr),
     purpose: Purpose,
     withdrawn: Withdrawn<'_>,
 ) -> Result<Option<Vec<u8>>, StreamError> {
-    let result = match Permit::find(shared, None) {
-        Some(_permit) => run_outgoing(shared, peer, purpose, withdrawn).await,
-        None => Err(StreamError::TooMany),
-    };
+    let _permit = Permit::outgoing(shared);
+    let result = run_outgoing(shared, peer, purpose, withdrawn).await;
     count(shared, &result);
     result
 }
@@ -214,7 +242,7 @@ pub(super) fn answer(shared: &Shared, socket: TcpStream, from: SocketAddr) {
         has_spoken: Cell::new(false),
         evicted: Notify::new(),
     });
-    let Some(permit) = Permit::find(shared, Some(incoming.clone())) else {
+    let Some(permit) = Permit::incoming(shared, incoming.clone()) else {
         shared.core.borrow_mut().streams.turned_away += 1;
         return;
     };
@@ -301,13 +329,22 @@ async fn ask_control<T>(
     message: FromGossip,
     reply: oneshot::Receiver<Result<T, String>>,
 ) -> Result<T, String> {
-    let sent = shared.core.borrow().control.try_send(message);
-    sent.map_err(|_| "the node is busy".to_owned())?;
-    await_reply(reply).await
+    let control = shared.core.borrow().control.clone();
+    pass_on(&control, message, reply).await
 }
 
-async fn await_reply<T>(reply: oneshot::Receiver<Result<T, String>>) -> Result<T, String> {
-    match timeout(CONTROL_TIMEOUT, reply).await {
+/// Waits for room in a mailbox, and then for the reply to the message.
+async fn pass_on<M, T>(
+    mailbox: &mpsc::Sender<M>,
+    message: M,
+    reply: oneshot::Receiver<Result<T, String>>,
+) -> Result<T, String> {
+    let asking = async {
+        // A message that cannot be sent is dropped, and with it the way to reply.
+        let _ = mailbox.send(message).await;
+        reply.await
+    };
+    match timeout(CONTROL_TIMEOUT, asking).await {
         Ok(Ok(reply)) => reply,
         Ok(Err(_)) => Err("the node dropped the request".to_owned()),
         Err(_) => Err("the node took too long to reply".to_owned()),
@@ -319,9 +356,7 @@ async fn ask_store(shared: &Shared, bytes: Vec<u8>) -> Result<Vec<u8>, String> {
     let (answer, reply) = oneshot::channel();
     let store = shared.core.borrow().store.get().cloned();
     let store = store.ok_or_else(|| "this node has no gossip configuration store".to_owned())?;
-    let sent = store.try_send(StoreQuestion { bytes, answer });
-    sent.map_err(|_| "the node is busy".to_owned())?;
-    await_reply(reply).await
+    pass_on(&store, StoreQuestion { bytes, answer }, reply).await
 }
 
 fn step(shared: &Shared, stream: &mut Stream, frame: &[u8]) -> Taken {
@@ -379,16 +414,22 @@ fn frame_timeout(len: usize) -> Duration {
     FRAME_TIMEOUT * (1 + (len >> 20) as u32)
 }
 
-/// Opens a TCP connection to the node named `to` and runs the protocol on it to the end. Any error
-/// includes that name.
+/// Waits for a place, opens a TCP connection to the node named `to`, and runs the protocol on it to
+/// the end. Any error includes that name.
 pub(super) async fn ask_node(
     shared: &Shared,
     to: &Arc<str>,
     address: Option<SocketAddr>,
     purpose: Purpose,
-    withdrawn: Withdrawn<'_>,
+    mut withdrawn: Withdrawn<'_>,
 ) -> Result<Option<Vec<u8>>, String> {
     let address = address.ok_or_else(|| format!("the node {to} is not known"))?;
+    let places = shared.open.borrow().places.clone();
+    let _place = tokio::select! {
+        biased;
+        place = places.acquire() => place,
+        () = &mut withdrawn => return Ok(None),
+    };
     let answer = ask(shared, (to, address), purpose, withdrawn).await;
     answer.map_err(|error| format!("{to} ({address}): {error}"))
 }
@@ -429,7 +470,7 @@ mod tests {
     fn silent_streams_make_room_and_others_do_not() {
         let host = |number: usize| IpAddr::from([10, 0, 0, number as u8]);
         let mut open = Open::default();
-        for number in 0..STREAMS_MAX {
+        for number in 0..STREAMS_MIN {
             assert!(open.make_room(host(number % 2)));
             open.answering.push(Rc::new(Incoming {
                 from: host(number % 2),
@@ -442,6 +483,6 @@ mod tests {
         assert!(!open.make_room(host(1)), "it has its share");
         assert!(open.make_room(host(2)));
         assert!(is_evicted(&older) && !is_evicted(&newer));
-        assert_eq!(open.count(), STREAMS_MAX as u64 - 1);
+        assert_eq!(open.count(), STREAMS_MIN as u64 - 1);
     }
 }

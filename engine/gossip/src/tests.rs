@@ -273,6 +273,43 @@ async fn a_handover_and_a_question() {
     assert!(unknown.unwrap_err().contains("nobody"));
 }
 
+#[tokio::test]
+async fn requests_wait_for_a_place_and_keep_no_node_from_joining() {
+    let mut a = Member::start(options("a", &[]));
+    let names = ["b", "c", "d"];
+    let [mut b, mut c, mut d] = names.map(|name| Member::start(options(name, &[a.address()])));
+    converge(&mut [&mut a, &mut b, &mut c, &mut d]).await;
+    let ask = |number: u8| {
+        let to = names[usize::from(number) % 3].into();
+        tokio::spawn(ask_peer(a.thread.mailbox.clone(), to, vec![number]))
+    };
+    // The peers do not read their mailboxes yet, so these take all of the 76 places.
+    let deadline = Instant::now() + TIMEOUT;
+    let asked = Vec::from_iter((0..90).map(ask));
+    while a.status().await.streams.open < 76 {
+        assert!(Instant::now() < deadline);
+        tokio::time::sleep(Duration::from_millis(10)).await;
+    }
+    let mut e = Member::start(options("e", &[a.address()]));
+    while a.status().await.snapshot.members.len() < 5 {
+        assert!(Instant::now() < deadline);
+        tokio::time::sleep(Duration::from_millis(10)).await;
+    }
+    let mut replies = std::pin::pin!(futures_util::future::join_all(asked));
+    let replies = loop {
+        tokio::select! {
+            replies = &mut replies => break replies,
+            () = b.take() => {}
+            () = c.take() => {}
+            () = d.take() => {}
+            () = e.take() => {}
+        }
+    };
+    for (number, reply) in (0..).zip(replies) {
+        assert_eq!(reply.unwrap(), Ok(vec![number]));
+    }
+}
+
 /// Waits for a reply while the member `by` handles its messages.
 async fn answered<T>(reply: impl Future<Output = T>, by: &mut Member) -> T {
     let mut reply = std::pin::pin!(reply);

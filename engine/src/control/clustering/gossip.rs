@@ -23,8 +23,6 @@ const FORGET_POLL: Duration = Duration::from_millis(100);
 /// An inactive member counts as running if it was heard from within this time.
 pub(super) const HEARD_MS: i64 = 30_000;
 const NOTICE_TIMEOUT: Duration = Duration::from_secs(2);
-/// The most notifications that are sent to other nodes at once; a node may open only 64 streams.
-const NOTICES_AT_ONCE: usize = 16;
 
 /// The control loop's handle to the gossip thread.
 pub(crate) struct Gossip {
@@ -146,14 +144,10 @@ impl GossipPeers {
 
     /// Sends a notice to these nodes, and returns those that got it.
     pub(super) async fn tell(&self, nodes: &[String], notice: &Request) -> BTreeSet<String> {
-        let mut told = BTreeSet::new();
-        for some in nodes.chunks(NOTICES_AT_ONCE) {
-            let tell = |name| requests::ask::<()>(self, name, (notice, &[]), NOTICE_TIMEOUT);
-            let replies = join_all(some.iter().map(|name| tell(name))).await;
-            let replies = some.iter().zip(replies);
-            told.extend(replies.filter_map(|(name, reply)| reply.ok().map(|()| name.clone())));
-        }
-        told
+        let tell = |name| requests::ask::<()>(self, name, (notice, &[]), NOTICE_TIMEOUT);
+        let replies = join_all(nodes.iter().map(|name| tell(name))).await;
+        let told = nodes.iter().zip(replies).filter(|(_, reply)| reply.is_ok());
+        told.map(|(name, _)| name.clone()).collect()
     }
 
     /// Delivers the encoded last scrapes of targets to their new owner.

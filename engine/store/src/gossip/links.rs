@@ -8,7 +8,7 @@ use ringscrape_runtime::clock;
 use std::sync::Arc;
 use tokio::sync::mpsc;
 
-/// The maximum number of queued requests from other members. Further ones are refused.
+/// The maximum number of queued requests from other members. Further ones wait in their streams.
 const QUESTIONS_MAX: usize = 64;
 
 pub(crate) type BoxFuture<T> = Boxed<'static, T>;

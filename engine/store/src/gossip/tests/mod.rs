@@ -123,6 +123,27 @@ impl Disks {
 }
 
 #[tokio::test]
+async fn two_hundred_members_take_a_configuration_and_pass_it_to_a_new_one() {
+    let net = Arc::new(Net::default());
+    let members = Vec::from_iter((1..200).map(|number| net.add_quiet(&format!("n{number}"))));
+    net.add("first").apply(vec![put("x", "1")]).await.unwrap();
+    net.add("new")
+        .until("the configuration", has("x", "1"))
+        .await;
+    for member in members {
+        let is_stored = || member.with_disk(|disk, _| Ok(!disk.configs.by_name.is_empty()));
+        let stored = async {
+            while !is_stored().await.unwrap() {
+                tokio::time::sleep(std::time::Duration::from_millis(10)).await;
+            }
+        };
+        tokio::time::timeout(std::time::Duration::from_secs(60), stored)
+            .await
+            .unwrap();
+    }
+}
+
+#[tokio::test]
 async fn what_one_node_stores_all_have_and_keep() {
     let net = Arc::new(Net::default());
     let [a, b, c] = ["a", "b", "c"].map(|name| net.add(name));
