@@ -1,6 +1,8 @@
 //! `/api/v1/cluster/fitness`: each node's problems, lag, backlog and failing targets.
 
+use super::incidents::{Incident, incidents};
 use super::peers::Peers;
+use super::turns::ask_in_turn;
 use super::view::{ClusterView, MemberState};
 use crate::{Context, MoreQuery, ask_on};
 use axum::response::Response;
@@ -13,14 +15,38 @@ const ANSWER_TIMEOUT: Duration = Duration::from_secs(2);
 /// A member without targets that has been silent for this long has stopped, and is not asked.
 const HEARD_MS: i64 = 300_000;
 
-/// The health of each node of a cluster. Nodes that do not answer, or run an older release, are
-/// absent.
+/// The health of each node of a cluster. Nodes of an older release are absent.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct FitnessView {
     /// Sorted by name. A process without a cluster is listed only once it has problems, or has
     /// lost or doubtful samples.
     pub nodes: Vec<NodeFitness>,
+    /// The names of the nodes that have not answered.
+    #[doc(hidden)]
+    #[serde(default)]
+    pub silent: Vec<String>,
+}
+
+impl FitnessView {
+    /// The cluster's incidents, including the active nodes whose health is unknown.
+    #[doc(hidden)]
+    pub fn incidents(&self, view: &ClusterView) -> Vec<Incident> {
+        let mut nodes = self.nodes.clone();
+        let active = view
+            .members
+            .iter()
+            .filter(|member| member.state == MemberState::Participant);
+        for member in active.filter(|member| self.silent.contains(&member.name)) {
+            let mut node = NodeFitness {
+                name: member.name.clone(),
+                ..NodeFitness::default()
+            };
+            node.add(Problem::new(Cause::NodeDown, "does not report its health"));
+            nodes.push(node);
+        }
+        incidents(view, &nodes)
+    }
 }
 
 /// The health of one node.
@@ -150,7 +176,7 @@ pub(super) async fn list(
     context: &Context,
     view: &ClusterView,
     peers: Option<&dyn Peers>,
-) -> Result<Vec<NodeFitness>, Response> {
+) -> Result<FitnessView, Response> {
     let Some(peers) = peers else {
         let mut nodes = Vec::new();
         if let Some(queries) = &context.more_queries {
@@ -159,7 +185,10 @@ pub(super) async fn list(
         nodes.retain(|node| {
             !node.causes.is_empty() || node.samples_lost + node.samples_doubtful > 0
         });
-        return Ok(nodes);
+        return Ok(FitnessView {
+            nodes,
+            ..FitnessView::default()
+        });
     };
     // Also ask the nodes that seem to have left: an unhealthy node that has given up its targets
     // looks the same.
@@ -170,13 +199,48 @@ pub(super) async fn list(
         MemberState::Terminating => member.is_self || member.last_contact_ms.is_some_and(is_heard),
         _ => true,
     });
-    let asked = members.map(|member| fitness_of(peers, &member.name));
-    let answers = futures_util::future::join_all(asked).await;
-    Ok(answers.into_iter().flatten().collect())
+    let names = Vec::from_iter(members.map(|member| &member.name));
+    let ask = |name| ask_in_turn(peers, name, QUESTION.to_vec(), ANSWER_TIMEOUT);
+    let answers = futures_util::future::join_all(names.iter().map(|name| ask(name))).await;
+    let mut all = FitnessView::default();
+    for (name, answer) in names.into_iter().zip(answers) {
+        match answer.map(|bytes| serde_json::from_slice::<NodeFitness>(&bytes)) {
+            Ok(node) => all
+                .nodes
+                .extend(node.ok().filter(|node| node.name == *name)),
+            Err(_) => all.silent.push(name.clone()),
+        }
+    }
+    Ok(all)
 }
 
-async fn fitness_of(peers: &dyn Peers, node: &str) -> Option<NodeFitness> {
-    let answer = tokio::time::timeout(ANSWER_TIMEOUT, peers.ask(node, QUESTION.to_vec()));
-    let fitness: NodeFitness = serde_json::from_slice(&answer.await.ok()?.ok()?).ok()?;
-    (fitness.name == node).then_some(fitness)
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::cluster::view::MemberView;
+
+    #[test]
+    fn only_an_active_node_that_does_not_answer_is_an_incident() {
+        let member = |name: &str, state| MemberView {
+            name: name.to_owned(),
+            state,
+            ..MemberView::default()
+        };
+        let view = ClusterView {
+            members: vec![
+                member("a", MemberState::Participant),
+                member("b", MemberState::Terminating),
+            ],
+            ..ClusterView::default()
+        };
+        let fitness = FitnessView {
+            nodes: Vec::new(),
+            silent: vec!["a".into(), "b".into()],
+        };
+        let [incident] = &fitness.incidents(&view)[..] else {
+            panic!("there is not one incident");
+        };
+        assert!(!incident.is_warning);
+        assert_eq!(incident.details, ["a does not report its health"]);
+    }
 }

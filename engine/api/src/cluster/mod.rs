@@ -22,6 +22,7 @@ pub mod status;
 mod targets;
 #[cfg(test)]
 pub(crate) mod tests;
+pub(crate) mod turns;
 mod view;
 
 pub(crate) use find::{Selector, TargetQuery, labels_contain, target_contains};

@@ -1,5 +1,6 @@
 //! Node-to-node queries for the API: sends questions to other nodes and answers theirs.
 
+use super::turns::ask_in_turn;
 use super::view::HealthView;
 use crate::json::health_word;
 use crate::{Health, Query, TargetStatus, query, work};
@@ -270,11 +271,17 @@ pub async fn ask(
     question: &Question,
     timeout: Duration,
 ) -> Result<Answer, AskError> {
-    use AskError::{Unavailable, Unsupported};
+    let answer = tokio::time::timeout(timeout, peers.ask(node, encode(question))).await;
+    decode(answer.unwrap_or_else(|_| Err(format!("no answer within {timeout:?}"))))
+}
+
+fn encode(question: &Question) -> Vec<u8> {
     // Serialising a question cannot fail.
-    let bytes = serde_json::to_vec(question).unwrap_or_default();
-    let answer = tokio::time::timeout(timeout, peers.ask(node, bytes)).await;
-    let answer = answer.unwrap_or_else(|_| Err(format!("no answer within {timeout:?}")));
+    serde_json::to_vec(question).unwrap_or_default()
+}
+
+fn decode(answer: Result<Vec<u8>, String>) -> Result<Answer, AskError> {
+    use AskError::{Unavailable, Unsupported};
     match serde_json::from_slice(&answer.map_err(Unavailable)?) {
         Ok(Answer::Refused(text)) if text == UNKNOWN_QUESTION => Err(Unsupported(UNKNOWN_QUESTION)),
         Ok(Answer::Refused(text)) => Err(Unavailable(text)),
@@ -289,8 +296,8 @@ pub(crate) async fn ask_all(
     questions: Vec<(String, Question)>,
 ) -> Vec<(String, Result<Answer, AskError>)> {
     let asked = questions.into_iter().map(|(node, question)| async move {
-        let result = ask(&**peers, &node, &question, ANSWER_TIMEOUT).await;
-        (node, result)
+        let answer = ask_in_turn(&**peers, &node, encode(&question), ANSWER_TIMEOUT).await;
+        (node, decode(answer))
     });
     futures_util::future::join_all(asked).await
 }

@@ -76,11 +76,12 @@ async fn cluster(
 
 async fn fitness(State(context): State<Context>) -> Result<Response, Response> {
     let (view, fleet) = cluster_view(&context).await?;
-    let nodes = super::fitness::list(&context, &view, fleet.peers.as_deref()).await?;
-    let incidents = super::incidents::incidents(&view, &nodes);
-    Ok(success(
-        &serde_json::json!({"incidents": incidents, "nodes": nodes}),
-    ))
+    let fitness = super::fitness::list(&context, &view, fleet.peers.as_deref()).await?;
+    Ok(success(&serde_json::json!({
+        "incidents": fitness.incidents(&view),
+        "nodes": fitness.nodes,
+        "silent": fitness.silent,
+    })))
 }
 
 async fn alloy_peers(State(context): State<Context>) -> Result<Response, Response> {

@@ -1,11 +1,12 @@
 //! Joins the status of stored configurations with how their receivers answer, on all nodes.
 
 use crate::cluster::peers;
+use crate::cluster::turns::ask_in_turn;
 use crate::sending::{ByJob, Question, Sending};
 use crate::{Context, Query, query};
 use ringscrape_service::status::ConfigStatus;
 use serde::Serialize;
-use std::collections::HashSet;
+use std::collections::BTreeSet;
 
 const NO_ENDPOINT: &str = "nothing is sent: neither it nor the node's file gives it `remote_write`";
 
@@ -16,12 +17,15 @@ pub(super) struct Status {
     pub(super) scraping: ConfigStatus,
     #[serde(flatten)]
     sending: Sending,
+    /// The owners whose part of `sending` is missing.
+    #[serde(rename = "silentNodes", skip_serializing_if = "Vec::is_empty")]
+    silent: Vec<String>,
 }
 
 /// The status of the named configurations, or of all. Returns `None` if the process is stopping.
 pub(super) async fn of(context: &Context, names: Option<Vec<String>>) -> Option<Vec<Status>> {
     let all = peers::config_status(&context.queries, names).await?;
-    let by_job = ask_owners(context, &all).await?;
+    let (by_job, silent) = ask_owners(context, &all).await?;
     let join = |scraping: ConfigStatus| {
         let mut sending = Sending::default();
         let of_jobs = scraping.jobs.iter().filter_map(|job| by_job.get(job));
@@ -29,33 +33,52 @@ pub(super) async fn of(context: &Context, names: Option<Vec<String>>) -> Option<
         if scraping.endpoints.is_empty() && !scraping.jobs.is_empty() {
             sending.receiver_error = NO_ENDPOINT.to_owned();
         }
-        Status { scraping, sending }
+        let silent = silent
+            .iter()
+            .filter(|node| scraping.owners.contains_key(*node));
+        let silent = silent.cloned().collect();
+        Status {
+            scraping,
+            sending,
+            silent,
+        }
     };
     Some(all.into_iter().map(join).collect())
 }
 
-/// The worst that any node reports for each job. A node that has just been silent is no owner, and
-/// so is not waited for again.
-async fn ask_owners(context: &Context, configs: &[ConfigStatus]) -> Option<ByJob> {
-    let fleet = query(&context.queries, Query::Fleet).await?;
+/// The worst that any node reports for each job, and the nodes that do not answer. A node that has
+/// just been silent is no owner, and so is not waited for again.
+async fn ask_owners(context: &Context, configs: &[ConfigStatus]) -> Option<(ByJob, Vec<String>)> {
+    let fleet = &query(&context.queries, Query::Fleet).await?;
     let jobs = configs.iter().flat_map(|one| one.jobs.clone()).collect();
-    let question = serde_json::to_vec(&Question::Sending(jobs)).ok()?;
+    let question = &serde_json::to_vec(&Question::Sending(jobs)).ok()?;
+    let ask = async |node: &String| match fleet.peers.as_deref().filter(|_| **node != *fleet.me) {
+        Some(others) => ask_in_turn(others, node, question.clone(), peers::ANSWER_TIMEOUT)
+            .await
+            .ok(),
+        None => {
+            let answer =
+                peers::answer_with((&context.queries, context.inspector.shards()), question);
+            tokio::time::timeout(peers::ANSWER_TIMEOUT, answer)
+                .await
+                .ok()
+        }
+    };
+    let owners = BTreeSet::from_iter(configs.iter().flat_map(|one| one.owners.keys()));
     let mut asked = Vec::new();
-    for node in HashSet::<&String>::from_iter(configs.iter().flat_map(|one| one.owners.keys())) {
-        let others = fleet.peers.as_ref().filter(|_| **node != *fleet.me);
-        let (own, question) = ((&context.queries, context.inspector.shards()), &question);
-        asked.push(tokio::time::timeout(peers::ANSWER_TIMEOUT, async move {
-            match others {
-                Some(others) => others.ask(node, question.clone()).await.unwrap_or_default(),
-                None => peers::answer_with(own, question).await,
-            }
-        }));
+    for node in &owners {
+        asked.push(ask(node));
     }
-    let mut all = ByJob::new();
-    for answer in futures_util::future::join_all(asked).await.iter().flatten() {
-        for (job, one) in serde_json::from_slice::<ByJob>(answer).unwrap_or_default() {
+    let answers = futures_util::future::join_all(asked).await;
+    let (mut all, mut silent) = (ByJob::new(), Vec::new());
+    for (node, answer) in owners.into_iter().zip(answers) {
+        let Some(answer) = answer else {
+            silent.push(node.clone());
+            continue;
+        };
+        for (job, one) in serde_json::from_slice::<ByJob>(&answer).unwrap_or_default() {
             all.entry(job).or_default().add(&one);
         }
     }
-    Some(all)
+    Some((all, silent))
 }

@@ -1,8 +1,9 @@
 //! Sends a question to a target's owner or to all nodes, and names those that give no answer.
 
 use super::history::{self, Point};
-use super::inspector::{Ask, STREAMS_MAX};
+use super::inspector::Ask;
 use super::reply::{Refusal, Reply};
+use crate::cluster::turns::ask_in_turn;
 use crate::cluster::{Fleet, TargetQuery};
 use crate::envelope::{bad_data, failure, run_blocking, success};
 use crate::parameters::{Parameters, asks_all};
@@ -12,45 +13,25 @@ use axum::extract::State;
 use axum::http::StatusCode;
 use axum::response::Response;
 use futures_util::StreamExt;
-use ringscrape_runtime::{clock, task};
+use ringscrape_runtime::clock;
 use ringscrape_target::CompactTarget;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use serde_json::json;
 use std::sync::Arc;
 use std::time::Duration;
-use tokio::sync::{Semaphore, oneshot};
 
 /// How long a node may take for an answer that it has at hand, and for one that is work.
 pub(super) const SHORT: Duration = Duration::from_secs(2);
 pub(super) const LONG: Duration = Duration::from_secs(9);
-/// How long a stream waits for a node that stands still.
-const HANDSHAKE: Duration = Duration::from_secs(5);
 /// How many nodes one request asks at once.
 const NODES_AT_ONCE: usize = 16;
-
-/// The questions of all requests that other nodes have not answered yet.
-static ASKED: Semaphore = Semaphore::const_new(STREAMS_MAX);
 
 /// A node whose part is not in an answer.
 #[derive(Debug, Serialize)]
 pub(super) struct Missing {
     pub(super) node: String,
     pub(super) reason: String,
-}
-
-/// Takes a place in `ASKED` until the sender tells of an answer, or else for `time_max`. A stream
-/// outlasts its caller if the other node is silent or older, and handovers need streams too.
-async fn take_stream(time_max: Duration) -> oneshot::Sender<()> {
-    let (place, (sender, answered)) = (ASKED.acquire().await, oneshot::channel());
-    task::spawn(async move {
-        tokio::select! {
-            Ok(()) = answered => {}
-            () = tokio::time::sleep(time_max) => {}
-        }
-        drop(place);
-    });
-    sender
 }
 
 /// Asks one node, which may be this one. The error says why there is no answer.
@@ -63,12 +44,7 @@ pub(super) async fn ask_node<T: DeserializeOwned + Send + 'static>(
     let answer = while_wanted(async {
         match &fleet.peers {
             Some(peers) if *node != *fleet.me => {
-                let asking = async {
-                    let answered = take_stream(timeout.max(HANDSHAKE)).await;
-                    let answer = peers.ask(&node, ask.encode()).await;
-                    let _is_free_already = answered.send(());
-                    answer
-                };
+                let asking = ask_in_turn(&**peers, &node, ask.encode(), timeout);
                 tokio::time::timeout(timeout, asking).await
             }
             _ => {

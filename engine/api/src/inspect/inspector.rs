@@ -29,7 +29,7 @@ pub(super) const SERIES_MAX: usize = 10_000;
 const AT_ONCE: usize = 2;
 /// How many streams between nodes these questions may take in each direction. A node accepts 32
 /// from one address, and handovers need some.
-pub(super) const STREAMS_MAX: usize = 24;
+pub(crate) const STREAMS_MAX: usize = 24;
 /// After this time nobody waits for the answer any more.
 const ANSWER_TIME_MAX: Duration = Duration::from_secs(10);
 

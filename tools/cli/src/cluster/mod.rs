@@ -8,7 +8,6 @@ use crate::text::Text;
 use clap::{Args, Subcommand, ValueEnum};
 use client::Client;
 use ringscrape_api::cluster::fitness::FitnessView;
-use ringscrape_api::cluster::incidents::incidents;
 use ringscrape_api::cluster::{ClusterView, OwnersView, TargetsView, WhatIfView};
 use serde::de::DeserializeOwned;
 use serde_json::Value;
@@ -171,7 +170,7 @@ pub(crate) fn run(arguments: &ClusterArguments) -> Result<ExitCode, Failure> {
                 Err(Failure::Refused(_)) => FitnessView::default(),
                 Err(failure) => return Err(failure),
             };
-            let incidents = incidents(&view, &fitness.nodes);
+            let incidents = fitness.incidents(&view);
             data["incidents"] = serde_json::json!(incidents);
             print(&data, &|out| render::status(out, &view, &fitness));
             if *check && incidents.iter().any(|one| !one.is_warning) {

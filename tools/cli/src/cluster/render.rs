@@ -2,7 +2,6 @@
 
 use crate::text::{Text, ago, or_dash};
 use ringscrape_api::cluster::fitness::FitnessView;
-use ringscrape_api::cluster::incidents::incidents;
 use ringscrape_api::cluster::{
     ClusterView, MemberState, MemberView, OwnerView, OwnersView, TargetsView, WhatIfView,
 };
@@ -25,7 +24,7 @@ pub(super) fn status(out: &mut Text, view: &ClusterView, fitness: &FitnessView) 
     } else {
         writeln!(out, "{} runs without a cluster", view.this_node);
     }
-    for one in incidents(view, &fitness.nodes) {
+    for one in fitness.incidents(view) {
         let mark = if one.is_warning { "warning:" } else { "!" };
         writeln!(out, "{mark} {}", one.title);
         for detail in &one.details {

@@ -1,6 +1,7 @@
 //! Tests the text that the `cluster` commands print.
 
 use super::*;
+use ringscrape_api::cluster::incidents::incidents;
 use ringscrape_api::cluster::{
     DriftVersion, DriftView, Flow, HealthView, MoveView, NextChange, NextOwner, TargetView,
     WhatIfNode, WithoutView,
