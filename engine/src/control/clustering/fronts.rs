@@ -10,17 +10,19 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-/// The least pause between two rounds while backlogs move, for each node.
-const MOVING_PAUSE: Duration = Duration::from_millis(5);
-const STANDING_PAUSE: Duration = Duration::from_secs(1);
-/// Each question takes a connection, so a front that has moved less waits for `STANDING_PAUSE`.
-const NEWS_MS: i64 = 60_000;
+/// The least pause between two rounds, for each node.
+const PAUSE_PER_NODE: Duration = Duration::from_millis(20);
+/// How soon the peers learn that a front has moved at all. They would soon give up one that seems
+/// to stand still.
+const MOVED_PAUSE: Duration = Duration::from_secs(1);
+const STANDING_PAUSE: Duration = Duration::from_secs(10);
+/// The peers' limits move only when a front crosses a multiple of this, so they hear that at once.
+const STRIDE_MS: i64 = 5 * 60_000;
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(2);
 /// How long a node that is silent or of an older release is left out, since it slows each round.
 const LEFT_OUT: Duration = Duration::from_secs(10);
 /// How long the backlogs of a starting node wait for it to find a peer.
 const ALONE_AFTER: Duration = Duration::from_secs(5);
-const ASKED_AT_ONCE: usize = 16;
 
 fn now() -> Now {
     Now {
@@ -38,39 +40,72 @@ pub(super) fn answer(fronts: &Fronts, node: &str, standings: &[Standing]) -> Vec
 /// Starts a task that runs for as long as the process does. Without a backlog it sends nothing.
 pub(super) fn exchange(fronts: Fronts, peers: Arc<GossipPeers>) {
     let (mut unheard, started) = (Some(fronts.expect_more()), Instant::now());
-    let (mut told, mut moved_at, mut left_out) = (Vec::new(), started, BTreeMap::new());
-    let mut told_at = started;
+    let (mut told, mut told_at) = (Vec::new(), started);
+    let (mut crossed_at, mut left_out) = (started, BTreeMap::new());
     crate::task::spawn(async move {
         loop {
             let (own, mut nodes) = (fronts.standings(now()), Vec::new());
-            let news = Vec::from_iter(own.iter().filter_map(|one| Some((one.0, one.1? / NEWS_MS))));
-            if news != told {
-                moved_at = Instant::now();
+            if strides(&own) != strides(&told) {
+                crossed_at = Instant::now();
             }
-            if news != told || (!news.is_empty() && told_at.elapsed() >= STANDING_PAUSE) {
+            if is_due(&own, &told, told_at.elapsed())
+                || unheard.is_some() && told_at.elapsed() >= MOVED_PAUSE
+            {
                 left_out.retain(|_, since: &mut Instant| since.elapsed() < LEFT_OUT);
                 nodes.extend(peers.running().await.into_iter().map(|(node, _)| node));
                 nodes.retain(|node| !left_out.contains_key(node));
-                (told, told_at) = (news, Instant::now());
+                (told, told_at) = (own.clone(), Instant::now());
             }
             let request = Request::Fronts(peers.me.to_string(), own);
-            for some in nodes.chunks(ASKED_AT_ONCE) {
-                let ask =
-                    |node| requests::ask::<Vec<_>>(&*peers, node, (&request, &[]), ANSWER_TIMEOUT);
-                let replies = join_all(some.iter().map(|node| ask(node))).await;
-                for (node, reply) in some.iter().zip(replies) {
-                    match reply {
-                        Ok(standings) => fronts.hear(node, &standings, now()),
-                        Err(_) => drop(left_out.insert(node.clone(), Instant::now())),
-                    }
+            let ask =
+                |node| requests::ask::<Vec<_>>(&*peers, node, (&request, &[]), ANSWER_TIMEOUT);
+            let replies = join_all(nodes.iter().map(|node| ask(node))).await;
+            for (node, reply) in nodes.iter().zip(replies) {
+                match reply {
+                    Ok(standings) => fronts.hear(node, &standings, now()),
+                    Err(_) => drop(left_out.insert(node.clone(), Instant::now())),
                 }
             }
             unheard.take_if(|_| !nodes.is_empty() || started.elapsed() >= ALONE_AFTER);
-            let pause = match moved_at.elapsed() < STANDING_PAUSE {
-                true => MOVING_PAUSE * (nodes.len() as u32 + 1),
-                false => STANDING_PAUSE,
-            };
+            let mut pause = PAUSE_PER_NODE * (nodes.len() as u32).max(1);
+            if crossed_at.elapsed() >= MOVED_PAUSE {
+                pause = pause.max(MOVED_PAUSE);
+            }
             tokio::time::sleep(pause).await;
         }
     });
+}
+
+/// The stores for which this node has a front, each with the stride that it is in.
+fn strides(standings: &[Standing]) -> Vec<(u64, i64)> {
+    let stride = |(store, front_ms, ..): &Standing| Some((*store, (*front_ms)? / STRIDE_MS));
+    standings.iter().filter_map(stride).collect()
+}
+
+/// Whether the peers are to hear the node's `own` standings, this long after they were `told`.
+fn is_due(own: &[Standing], told: &[Standing], elapsed: Duration) -> bool {
+    let pause = if own == told {
+        STANDING_PAUSE
+    } else {
+        MOVED_PAUSE
+    };
+    strides(own) != strides(told) || !strides(own).is_empty() && elapsed >= pause
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_further_a_front_moves_the_sooner_it_is_told() {
+        let first_due_s = |front_ms, told_ms| {
+            let [own, told] = [front_ms, told_ms].map(|at_ms| [(1, at_ms, 0, 0)]);
+            (0..60).find(|seconds| is_due(&own, &told, Duration::from_secs(*seconds)))
+        };
+        assert_eq!(first_due_s(None, None), None);
+        assert_eq!(first_due_s(Some(7), Some(7)), Some(10));
+        assert_eq!(first_due_s(Some(8), Some(7)), Some(1));
+        assert_eq!(first_due_s(Some(STRIDE_MS), Some(7)), Some(0));
+        assert_eq!(first_due_s(None, Some(7)), Some(0));
+    }
 }
