@@ -201,6 +201,7 @@ impl Custody {
     /// `members` is `None` if the gossip thread has not answered.
     fn use_members(&mut self, purpose: MembersFor, members: Option<Vec<Member>>) {
         let known = members.as_deref().unwrap_or_default();
+        self.whereabouts.allow_for(known.len());
         match purpose {
             MembersFor::Logs(then) => {
                 let logs = self.all_logs(known);

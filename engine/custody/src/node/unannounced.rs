@@ -86,6 +86,8 @@ fn all_targets() -> Unannounced {
 impl Custody {
     /// Sets the owners of all targets. Call `assign` next, with the changes that follow from them.
     pub fn set_timeline(&mut self, timeline: Arc<Timeline>, now: Now) {
+        self.whereabouts
+            .allow_for(timeline.view_at(i64::MAX).members().len());
         self.inherit_notices(AfterInherit::Nothing);
         self.rejoin(timeline.view_at(now.unix_ms), now);
         let (known, before) = (self.peers(now), self.arrivals.timeline());
