@@ -14,7 +14,7 @@ use ringscrape_cluster::exchange::HANDOVER_BYTES_MAX;
 use ringscrape_wal::handover::encode;
 use std::collections::BTreeMap;
 
-/// How long to wait for more targets that go to the same node.
+/// How long to wait for more targets that go to the same node, at least.
 const GATHER_MS: u64 = 50;
 const TARGETS_MAX: usize = 2_000;
 /// A node confirms a handover once it has saved its fence. Several are sent at once, so that a slow
@@ -32,6 +32,8 @@ pub(super) struct Outgoing {
     by_owner: BTreeMap<String, Queue>,
     /// Those that have failed, each with the time of its next try.
     pausing: Vec<(u64, Handover)>,
+    /// When the change takes effect for which each node has last got targets, on the wall clock.
+    changes_ms: BTreeMap<String, i64>,
     /// The number of targets whose handover was given up.
     failed: u64,
 }
@@ -110,11 +112,33 @@ impl Custody {
             self.kept.remove(&last.target.key);
         }
         self.end_probation(false);
+        let until_ms = now.monotonic_ms + self.gather_ms(to, &scrapes);
         let queue = self.outgoing.by_owner.entry(to.to_owned()).or_default();
-        if queue.gathering.is_empty() {
-            queue.until_ms = now.monotonic_ms + GATHER_MS;
+        if queue.gathering.is_empty() || until_ms < queue.until_ms {
+            queue.until_ms = until_ms;
         }
         queue.gathering.extend(scrapes);
+    }
+
+    /// Each message leaves a fence. So after the first for a change of owners, further targets are
+    /// gathered for half the time that is left.
+    fn gather_ms(&mut self, to: &str, scrapes: &Scrapes) -> u64 {
+        let now_ms = self.now.unix_ms;
+        let scraped_ms = scrapes
+            .iter()
+            .fold(now_ms, |at_ms, last| at_ms.min(last.timestamp_ms));
+        let change_ms = self
+            .arrivals
+            .timeline()
+            .and_then(|timeline| timeline.next_change_ms(scraped_ms));
+        let changes_ms = &mut self.outgoing.changes_ms;
+        changes_ms.retain(|_, at_ms| *at_ms > now_ms);
+        match change_ms.filter(|at_ms| *at_ms > now_ms) {
+            Some(at_ms) if changes_ms.insert(to.to_owned(), at_ms) == Some(at_ms) => {
+                GATHER_MS.max(at_ms.abs_diff(now_ms) / 2)
+            }
+            _ => GATHER_MS,
+        }
     }
 
     /// Whether any handover is still in progress.
