@@ -32,6 +32,11 @@ const ROUND_MS_MIN: u64 = 1_800;
 /// proposals.
 const ROUND_MS_PER_NODE: u64 = 5;
 
+/// In a cluster without owners, a change is agreed only once one in so many of the live members has
+/// proposed one, or after this long. The first few would otherwise own every target.
+const MEMBERS_PER_FIRST_OWNER: usize = 5;
+const FIRST_OWNERS_MS_MAX: u64 = 30_000;
+
 /// What this node wants to change, and how far it has got.
 #[derive(Debug, Default)]
 pub(super) struct Plan {
@@ -342,7 +347,9 @@ impl State {
             self.events.push(Event::Agreed { from_ms, after_ms });
             return;
         }
-        let failures = failed.as_ref().map_or(0, |failed| failed.failures + 1);
+        let failures = failed.as_ref().map_or(0, |failed| {
+            failed.failures + u32::from(!self.lacks_first_owners(failed.first_ms, now))
+        });
         let is_of_jobs = before.is_active
             && stage.is_active
             && before.weight == stage.weight
@@ -432,7 +439,10 @@ impl State {
                 Some(desired) => self.propose(own.now.clone(), (desired, least_ms), failed, now),
                 None => self.write_own(own.now.clone(), None, now),
             }
-        } else if !self.quorum.is_isolated() && self.is_known_to_all(entry, now) {
+        } else if !self.quorum.is_isolated()
+            && self.is_known_to_all(entry, now)
+            && !self.lacks_first_owners(first_ms, now)
+        {
             let after_ms = now.monotonic_ms.saturating_sub(first_ms);
             let agreed = Planned {
                 is_agreed: true,
@@ -446,6 +456,23 @@ impl State {
             self.peers.reset_retries();
             self.events.push(Event::Agreed { from_ms, after_ms });
         }
+    }
+
+    /// Whether a proposal that was first made at `first_ms` still waits for more of them.
+    fn lacks_first_owners(&self, first_ms: u64, now: Now) -> bool {
+        let living = || self.table.members().filter(|member| !self.is_dead(member));
+        let is_owner = |member: &Arc<Member>| {
+            member.stage_at(i64::MAX).is_active || member.stage_at(now.unix_ms).is_active
+        };
+        if now.monotonic_ms >= first_ms.saturating_add(FIRST_OWNERS_MS_MAX)
+            || living().any(is_owner)
+        {
+            return false;
+        }
+        let live = || living().filter(|member| member.name == self.own.name || self.is_up(member));
+        let has_proposed =
+            |member: &&Arc<Member>| member.next.iter().any(|next| next.stage.is_active);
+        live().filter(has_proposed).count() < live().count() / MEMBERS_PER_FIRST_OWNER
     }
 
     /// Writes the next version of this node's entry.

@@ -51,6 +51,30 @@ fn nodes_that_start_together_found_one_cluster() {
 }
 
 #[test]
+fn the_first_owners_wait_for_a_fifth_of_the_members_or_for_half_a_minute() {
+    for (more, wait_ms) in [(&[2][..], 10_000), (&[], 25_000)] {
+        let mut network = Network::new(1);
+        network.start("n0", 0, &[]);
+        network.join_round_over(0);
+        for n in 1..15 {
+            network.start(&format!("n{n}"), 0, &[0]);
+        }
+        network.run(10_000);
+        (0..2).for_each(|n| network.set_desired(n, desired(1, 7)));
+        network.run(15_000);
+        let owners = |network: &mut Network| {
+            let now_ms = network.now(0).unix_ms;
+            network.state(0).timeline().view_at(now_ms).members().len()
+        };
+        assert_eq!(owners(&mut network), 0);
+        more.iter()
+            .for_each(|n| network.set_desired(*n, desired(1, 7)));
+        network.run(wait_ms);
+        assert_eq!(owners(&mut network), 2 + more.len());
+    }
+}
+
+#[test]
 fn a_node_that_founds_a_cluster_during_an_exchange_sends_its_entry() {
     let mut network = Network::new(1);
     network.start("a", 0, &[]);
