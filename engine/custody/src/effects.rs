@@ -201,8 +201,8 @@ pub enum Note {
     GaveUp { node: String, reason: &'static str },
     /// An adopted log of this node is deleted with a backlog for which no endpoint was found.
     Expired { node: String },
-    /// This node has not got the handover of so many targets, for this reason.
-    NotHandedOver(String, usize, String),
+    /// This node has not got a handover, for this reason.
+    NotHandedOver(String, String),
     /// No peer has taken the log, so it stays on this disk.
     NotAdopted(LogId),
     /// A peer has the log, but it also stays here, because not all nodes can learn of that.

@@ -196,6 +196,6 @@ impl Custody {
         outgoing.failed += targets as u64;
         self.tell_shards(ShardNews::NotHandedOver, handover.scrapes);
         self.effects
-            .push(Effect::Note(Note::NotHandedOver(node, targets, reason)));
+            .push(Effect::Note(Note::NotHandedOver(node, reason)));
     }
 }

@@ -1,6 +1,7 @@
 //! Handles the questions of other nodes on the control loop.
 
 use super::condition::Condition;
+use super::peer_lines::names;
 use super::requests::{self, Request};
 use super::{ClusterEvent, Clustering, inquiries};
 use crate::control::jobs::Jobs;
@@ -161,15 +162,16 @@ impl Clustering {
 
     fn problems(&self, jobs: &Jobs) -> Vec<Problem> {
         let mut problems = self.fitness.problems(jobs);
-        let held =
-            |node| format!("holds samples of moved targets until {node} has sent older ones");
         let custodian = &self.serving.custodian;
         let nodes = custodian.with(|custody, now| custody.waited_for(LONG_WAIT_MS, now));
-        problems.extend(
-            nodes
-                .into_iter()
-                .map(|node| Problem::new(Cause::Held, held(node))),
-        );
+        if !nodes.is_empty() {
+            let verb = if nodes.len() == 1 { "has" } else { "have" };
+            let text = format!(
+                "holds samples of moved targets until {} {verb} sent older ones",
+                names(&nodes)
+            );
+            problems.push(Problem::new(Cause::Held, text));
+        }
         problems
     }
 }

@@ -1,5 +1,6 @@
 //! Logs and counts cluster events, and keeps the history of recent target moves.
 
+use super::peer_lines::PeerLines;
 use crate::control::cluster_figures::EventCounts;
 use crate::control::jobs::Jobs;
 use ringscrape_api::cluster::moves::MoveLog;
@@ -20,6 +21,7 @@ pub(super) struct History {
     pub(super) counts: EventCounts,
     /// The node name and time of each recent crash, to tell crashes from planned leaves.
     crashes: BTreeSet<(Arc<str>, i64)>,
+    lines: PeerLines,
 }
 
 impl History {
@@ -68,11 +70,13 @@ impl History {
             Event::GoOn => {
                 info!("scraping has resumed");
             }
-            Event::SkewWarning { name, skew_ms } => warn!(
-                node = %name, skew = %format_args!("{skew_ms:+}ms"),
-                "the clock of another node differs from this one's, which shifts scrape times when \
-                 targets move between them; sync both to the same time servers"
-            ),
+            Event::SkewWarning { name, skew_ms } => self.lines.add("skew", &name, move |node| {
+                warn!(
+                    %node, skew = %format_args!("{skew_ms:+}ms"),
+                    "the clock of another node differs from this one's, which shifts scrape times \
+                     when targets move between them; sync both to the same time servers"
+                );
+            }),
             Event::Proposed { from_ms, others } => {
                 debug!(from = %time(from_ms), others, "change proposed to the cluster");
             }
@@ -82,19 +86,23 @@ impl History {
                     "the cluster has agreed to this node's proposed change"
                 );
             }
-            Event::Accused {
-                name,
-                incarnation,
-                until_ms,
-            } => {
-                warn!(node = %name, incarnation, since = %time(until_ms), "another node is dead");
+            Event::Accused { name, until_ms, .. } => self.lines.add("dead", &name, move |node| {
+                warn!(%node, since = %time(until_ms), "another node is dead");
+            }),
+            Event::Forgot { name, by_command } => {
+                let cause = if by_command {
+                    "command"
+                } else {
+                    "--cluster.forget-after"
+                };
+                self.lines.add(cause, &name, move |node| {
+                    warn!(
+                        %node, cause,
+                        "a silent node is forgotten and its targets are taken over; if it is only \
+                         cut off, they are scraped twice until the network heals"
+                    );
+                });
             }
-            Event::Forgot { name, by_command } => warn!(
-                node = %name,
-                cause = if by_command { "command" } else { "--cluster.forget-after" },
-                "a silent node is forgotten and its targets are taken over; if it is only cut off, \
-                 they are scraped twice until the network heals"
-            ),
             Event::Crashed { name, until_ms, .. } => {
                 self.crashes.insert((name, until_ms));
                 let oldest_ms = clock::now_ms() - CRASH_MEMORY_MS;

@@ -19,6 +19,7 @@ mod leave;
 mod log_files;
 mod log_move;
 mod losses;
+mod peer_lines;
 mod places;
 mod relay;
 mod requests;

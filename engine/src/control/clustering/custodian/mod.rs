@@ -10,6 +10,7 @@ pub(super) use wire::{about_log, encoded};
 use super::gossip::GossipPeers;
 use super::log_files::{AdoptedDir, FENCES_FILE};
 use super::log_move::LogMover;
+use super::peer_lines::PeerLines;
 use crate::storage::{read_json, replace_file};
 use crate::task;
 use futures_util::future::join_all;
@@ -59,6 +60,7 @@ struct Shared {
     storage_path: PathBuf,
     due_ms: watch::Sender<Option<u64>>,
     needs_jobs: Notify,
+    lines: PeerLines,
     state: Mutex<State>,
 }
 
@@ -120,6 +122,7 @@ impl Custodian {
             storage_path: storage_path.to_owned(),
             due_ms: watch::Sender::default(),
             needs_jobs: Notify::new(),
+            lines: PeerLines::default(),
             state: Mutex::new(state),
         }))
     }
@@ -385,26 +388,34 @@ impl Custodian {
     }
 
     fn log(&self, note: Note) {
+        let lines = &self.0.lines;
         match note {
-            Note::Holding { node } => info!(
-                node,
-                "holding back samples of moved targets until their previous owner has sent its own"
-            ),
-            Note::GaveUp { node, reason } => warn!(
-                node,
-                reason,
-                "no longer waiting for the previous owner of some targets; it may not have sent \
-                 all of their samples"
-            ),
+            Note::Holding { node } => lines.add("holding", &node, |node| {
+                info!(
+                    node,
+                    "holding back samples of moved targets until their previous owner has sent \
+                     its own"
+                );
+            }),
+            Note::GaveUp { node, reason } => lines.add(reason, &node, move |node| {
+                warn!(
+                    node,
+                    reason,
+                    "no longer waiting for the previous owner of some targets; it may not have \
+                     sent all of their samples"
+                );
+            }),
             Note::Expired { node } => warn!(
                 node,
                 "deleting an adopted WAL with samples for an endpoint that was removed a day ago"
             ),
-            Note::NotHandedOver(node, targets, reason) => warn!(
-                %node, targets, reason,
-                "cannot hand targets over to their new owner; it will scrape them without knowing \
-                 their previous series"
-            ),
+            Note::NotHandedOver(node, reason) => lines.add("handover", &node, move |node| {
+                warn!(
+                    %node, reason,
+                    "cannot hand targets over to their new owner; it will scrape them without \
+                     knowing their previous series"
+                );
+            }),
             Note::NotAdopted(log) => warn!(
                 path = %self.path_of(&log).display(),
                 "no node has adopted the unsent WAL: keep this disk, and start the node again or \

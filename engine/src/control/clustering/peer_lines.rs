@@ -1,0 +1,71 @@
+//! Logs what happens to many peers at about the same time in one line.
+
+use crate::task;
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::{Arc, Mutex, PoisonError};
+use std::time::Duration;
+
+/// How long a line waits for further peers.
+const GATHER: Duration = Duration::from_millis(500);
+const NAMES_MAX: usize = 6;
+
+/// The lines that are about to be logged, each with its topic and its peers.
+#[derive(Clone, Default)]
+pub(super) struct PeerLines(Arc<Mutex<BTreeMap<&'static str, BTreeSet<String>>>>);
+
+impl PeerLines {
+    /// Adds `node` to the line on this `topic`. If that begins one, `write` later gets the names.
+    pub(super) fn add(
+        &self,
+        topic: &'static str,
+        node: &str,
+        write: impl FnOnce(&str) + Send + 'static,
+    ) {
+        let mut lines = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let nodes = lines.entry(topic).or_default();
+        if nodes.is_empty() {
+            let lines = self.0.clone();
+            task::spawn(async move {
+                tokio::time::sleep(GATHER).await;
+                let nodes = lines
+                    .lock()
+                    .unwrap_or_else(PoisonError::into_inner)
+                    .remove(topic);
+                write(&names(&nodes.unwrap_or_default()));
+            });
+        }
+        nodes.insert(node.to_owned());
+    }
+}
+
+/// Lists the first few `nodes`, and counts the rest.
+pub(super) fn names(nodes: &BTreeSet<String>) -> String {
+    let first = Vec::from_iter(nodes.iter().take(NAMES_MAX).map(String::as_str)).join(", ");
+    match nodes.len().saturating_sub(NAMES_MAX) {
+        0 => first,
+        more => format!("{first} and {more} more"),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn a_lost_zone_is_one_line() {
+        let (lines, (sender, mut written)) =
+            (PeerLines::default(), tokio::sync::mpsc::unbounded_channel());
+        for number in 10..76 {
+            let sender = sender.clone();
+            lines.add("dead", &format!("n{number}"), move |names| {
+                sender.send(names.to_owned()).unwrap()
+            });
+        }
+        drop(sender);
+        assert_eq!(
+            written.recv().await.unwrap(),
+            "n10, n11, n12, n13, n14, n15 and 60 more"
+        );
+        assert_eq!(written.recv().await, None);
+    }
+}
