@@ -77,7 +77,8 @@ pub(crate) struct Arrivals {
     pruned_ms: i64,
     assigned_ms: i64,
     has_new_timeline: bool,
-    /// From when this node is a first owner. Its targets of that moment wait for all logs anyway.
+    /// From when this node is a first owner. It waits for all logs when it learns that. If it begins
+    /// only later, its targets wait again, since a second cluster may have scraped them meanwhile.
     first_owner_ms: i64,
 }
 
@@ -237,7 +238,6 @@ impl Arrivals {
         self.remember(now_ms);
         let is_due = |_: &u64, (one, _): &mut (Assigned, bool)| one.from_ms <= now_ms + LEAD_MS;
         let mut due = Vec::from_iter(self.expected.extract_if(is_due));
-        due.retain(|(_, (one, _))| one.from_ms > self.first_owner_ms);
         due.sort_unstable_by_key(|(key, _)| *key);
         self.expected.shrink_to_fit();
         let later = self.expected.values().map(|(one, _)| one.from_ms - LEAD_MS);
