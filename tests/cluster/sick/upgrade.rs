@@ -174,7 +174,17 @@ fn assert_no_alarm(node: &node::Node) {
 #[test]
 #[ignore = "needs a build of that release"]
 fn a_cluster_of_66294411_is_upgraded_and_rolled_back_during_an_outage_with_empty_disks() {
-    let Some((program, mut bed)) = debian::released("66294411").zip(Bed::exposing(stamped_page))
+    upgrade_and_roll_back_in_outage("66294411");
+}
+
+#[test]
+#[ignore = "needs a build of that release"]
+fn a_cluster_of_5105ec7c_is_upgraded_and_rolled_back_during_an_outage_with_empty_disks() {
+    upgrade_and_roll_back_in_outage("5105ec7c");
+}
+
+fn upgrade_and_roll_back_in_outage(commit: &str) {
+    let Some((program, mut bed)) = debian::released(commit).zip(Bed::exposing(stamped_page))
     else {
         return;
     };

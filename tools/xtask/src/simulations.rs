@@ -10,7 +10,7 @@ use crate::report::Report;
 use crate::{checked, run};
 
 /// The name and flags of each simulation described in `tests/simulator/README.md`.
-const RUNS: [(&str, &str); 8] = [
+const RUNS: [(&str, &str); 9] = [
     ("1,000 seeds of overlapping faults", "drill --seeds 1000"),
     (
         "1,000 seeds with aggregation",
@@ -19,6 +19,8 @@ const RUNS: [(&str, &str); 8] = [
     ("300 seeds with pushes", "drill --pushed --seeds 300"),
     ("100 seeds of long faults", "drill --long --seeds 100"),
     ("a week", "drill --week"),
+    // Each thread would take up to 6 GiB.
+    ("200 nodes", "drill --nodes 200 --threads 1"),
     (
         "50 nodes, 300 faults",
         "--nodes 50 --spares 5 --targets 20000 --rounds 0 --faults 300 --seed 301",
