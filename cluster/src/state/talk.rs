@@ -172,7 +172,9 @@ impl State {
             peer.seen = peer.seen.max(theirs.has_of_you);
         }
         if let Some(skew_ms) = peer.skew_ms {
-            let is_far = skew_ms.saturating_abs() > SKEW_MS;
+            // A busy peer answers late, which may look like a skew of half the round trip.
+            let doubt_ms = peer.round_trip_ms.unwrap_or(0) / 2;
+            let is_far = skew_ms.saturating_abs().saturating_sub_unsigned(doubt_ms) > SKEW_MS;
             if is_far && !peer.is_skew_reported {
                 let name = theirs.name.clone();
                 self.events.push(Event::SkewWarning { name, skew_ms });
