@@ -77,8 +77,8 @@ pub(crate) struct Arrivals {
     pruned_ms: i64,
     assigned_ms: i64,
     has_new_timeline: bool,
-    /// From when this node is a first owner. It waits for all logs when it learns that. If it begins
-    /// only later, its targets wait again, since a second cluster may have scraped them meanwhile.
+    /// From when this node is a first owner. It waits for all logs when it learns that. If it
+    /// begins only later, its targets wait again, since a second cluster may have scraped them.
     first_owner_ms: i64,
 }
 

@@ -6,7 +6,7 @@ use crate::protocol::{LogId, Mark, MovedLog, Notice, Outcome, Passage, Progress,
 use crate::watch::Status;
 use ringscrape_cluster::fitness::unclaimed::Owner;
 use ringscrape_config::Destination;
-use ringscrape_remote_write::internal::QueueState;
+use ringscrape_remote_write::internal::{Awaited, QueueState};
 use ringscrape_wal::scrape::Position;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -124,9 +124,8 @@ pub enum ShardQuestion {
     },
     /// Where does the log end? `Positions`.
     End,
-    /// Which endpoints and tenants lack records before each of these marks, or are held back by the
-    /// fences with numbers below the one beside it? `ShardsLack`.
-    Lacking(Arc<[(Vec<Position>, u64)]>),
+    /// Which endpoints and tenants lack records that each of these fences waits for? `ShardsLack`.
+    Lacking(Arc<[Awaited]>),
     /// Which are stalled, or are sending samples from before this time? `ShardStates`.
     Behind(i64),
 }

@@ -63,6 +63,8 @@ pub(crate) struct Wait {
     pub(crate) holder: Holder,
     pub(crate) basis: Basis,
     pub(crate) stage: Stage,
+    /// Whether the older samples of its series have the same keys in the awaited log.
+    pub(crate) has_same_keys: bool,
     /// Whether it has opened for some tenants while others failed and the holder was silent.
     pub(crate) goes_by_tenant: bool,
     /// Since when the holder has not answered, on the wall clock.
@@ -164,6 +166,7 @@ impl Wait {
             holder: Holder::Silent,
             basis: Basis::Known,
             stage: Stage::Closed,
+            has_same_keys: false,
             goes_by_tenant: false,
             unanswered_since_ms: None,
             closed_ms: now.monotonic_ms,

@@ -56,7 +56,11 @@ pub enum Passage {
     /// From their previous owner.
     Direct,
     /// From a node that got them from `from`, when the targets had already moved on.
-    Forward { from: String, id: u64 },
+    Forward {
+        from: String,
+        id: u64,
+        has_same_keys: bool,
+    },
     /// From a node that has not found them. `unsent_in` still has older samples.
     PassOn { id: u64, unsent_in: Option<Source> },
 }

@@ -5,6 +5,7 @@ use ringscrape_config::Destination;
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
 use std::hash::{Hash, Hasher};
+use std::sync::Arc;
 use xxhash_rust::xxh3::Xxh3Default;
 
 /// Asks a holder how far its logs are sent, and to keep the request until there is news.
@@ -29,6 +30,9 @@ pub struct Watched {
     pub marks: Vec<Mark>,
     /// The ids of the fences that need a mark.
     pub unmarked: Vec<u64>,
+    /// By their ids, the sorted keys of small fences that need only those targets' samples. They
+    /// then do not wait for the holder's fences for other targets, which would form long chains.
+    pub targets: BTreeMap<u64, Arc<[u64]>>,
 }
 
 /// The reply to a [`Watch`].

@@ -10,7 +10,7 @@ use crate::scraping::access::AccessLoader;
 use crate::shared::Shared;
 use crate::thread;
 use ringscrape_config::Endpoint;
-use ringscrape_remote_write::internal::{Form, Outgoing};
+use ringscrape_remote_write::internal::{Awaited, Form, Outgoing};
 use ringscrape_remote_write::post::{self, ShardRequest};
 use ringscrape_target::{CompactTarget, Target};
 use ringscrape_wal::definition::Route;
@@ -216,7 +216,11 @@ impl Message {
             ToShard::LogEnd(answer) => Self::LogEnd(answer),
             ToShard::Lacking(ends, answer) => {
                 let own = ends.get(shard).into_iter().flatten();
-                let marks = own.map(|end| (vec![*end; shard_count], u64::MAX));
+                let marks = own.map(|end| Awaited {
+                    ends: vec![*end; shard_count],
+                    fences_below: u64::MAX,
+                    targets: None,
+                });
                 Self::Lacking(marks.collect(), answer)
             }
             ToShard::Pause => Self::Pause,

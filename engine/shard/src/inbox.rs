@@ -18,6 +18,7 @@ use crate::scraping::series_limits;
 use futures_util::future::BoxFuture;
 use ringscrape_cluster::now::{Now, SetBack};
 use ringscrape_push::{Part, Refusal};
+use ringscrape_remote_write::internal::Awaited;
 use ringscrape_remote_write::internal::ShardPoster;
 use ringscrape_runtime::task;
 use ringscrape_wal::scrape::{Position, Scrape};
@@ -64,12 +65,8 @@ pub enum Message {
     },
     /// Asks where the log ends.
     LogEnd(oneshot::Sender<Position>),
-    /// Asks, for each mark, which endpoints have unsent records before it. A mark has one position
-    /// for each shard of the log that made it.
-    Lacking(
-        Arc<[(Vec<Position>, u64)]>,
-        oneshot::Sender<Vec<Vec<String>>>,
-    ),
+    /// Asks, for each mark, which endpoints have unsent records before it.
+    Lacking(Arc<[Awaited]>, oneshot::Sender<Vec<Vec<String>>>),
     /// Asks which endpoints and tenants are stalled, or are still sending samples from before this
     /// time (milliseconds since the Unix epoch).
     /// The answer also has `Delivery::awaits_first_success`.

@@ -184,8 +184,7 @@ fn a_cluster_of_5105ec7c_is_upgraded_and_rolled_back_during_an_outage_with_empty
 }
 
 fn upgrade_and_roll_back_in_outage(commit: &str) {
-    let Some((program, mut bed)) = debian::released(commit).zip(Bed::exposing(stamped_page))
-    else {
+    let Some((program, mut bed)) = debian::released(commit).zip(Bed::exposing(stamped_page)) else {
         return;
     };
     for index in 0..NAMES.len() {
@@ -199,7 +198,7 @@ fn upgrade_and_roll_back_in_outage(commit: &str) {
         for (index, name) in NAMES.into_iter().enumerate() {
             bed.nodes.iter().for_each(assert_no_alarm);
             stop_with(&mut bed, index, "another node has adopted");
-            std::fs::remove_dir_all(bed.file(name, "data")).unwrap();
+            std::fs::remove_dir_all(bed.file(name, "data")).expect("the disk can be emptied");
             bed.nodes[index].set_program(program.clone());
             bed.start(index);
         }

@@ -9,8 +9,10 @@ use crate::marks::is_late;
 use crate::protocol::{LogId, Mark, Question};
 use ringscrape_cluster::Now;
 use ringscrape_config::Destination;
+use ringscrape_remote_write::internal::Awaited;
 use ringscrape_wal::scrape::Position;
 use std::collections::BTreeSet;
+use std::sync::Arc;
 
 impl Custody {
     /// Takes a question of another node. The ticket is finished with the reply.
@@ -34,7 +36,8 @@ impl Custody {
                 return ticket;
             }
             Question::Lacking(log, marks) => {
-                let question = self.logs[&log].lacking_question(&marks);
+                let awaited = marks.iter().map(|mark| self.logs[&log].awaited(mark, None));
+                let question = ShardQuestion::Lacking(awaited.collect());
                 self.ask_shards(
                     &log,
                     question,
@@ -149,21 +152,28 @@ impl Log {
         ids.iter().map(open).collect()
     }
 
-    pub(super) fn lacking_question(&self, marks: &[Mark]) -> ShardQuestion {
-        let asked = |mark: &Mark| (mark.positions(), self.marks.awaited_below(mark.id));
-        ShardQuestion::Lacking(marks.iter().map(asked).collect())
+    pub(super) fn awaited(&self, mark: &Mark, targets: Option<Arc<[u64]>>) -> Awaited {
+        Awaited {
+            ends: mark.positions(),
+            fences_below: self.marks.awaited_below(mark.id),
+            targets,
+        }
     }
 
-    /// Joins the shards' answers to that question, and notes which marks are still awaited.
+    /// Joins the shards' answers about these marks, and notes which marks are still awaited.
     pub(super) fn note_lacking(
         &mut self,
         marks: &[Mark],
         shards: &[Vec<Vec<String>>],
         now: Now,
     ) -> Vec<Vec<String>> {
+        let mut awaited = BTreeSet::new();
         let of_mark = |(index, mark): (usize, &Mark)| {
             let lacking = BTreeSet::from_iter(shards.iter().flat_map(|shard| &shard[index]));
-            self.marks.set_awaited(mark.id, !lacking.is_empty(), now);
+            // The fences of two nodes may have the same id.
+            awaited.extend((!lacking.is_empty()).then_some(mark.id));
+            self.marks
+                .set_awaited(mark.id, awaited.contains(&mark.id), now);
             lacking.into_iter().cloned().collect()
         };
         marks.iter().enumerate().map(of_mark).collect()

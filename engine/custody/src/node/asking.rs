@@ -23,6 +23,9 @@ const PAUSE_MS: (u64, u64) = (100, Watch::KEPT_MS);
 const UNAWARE_MS: (u64, u64) = (1_500, PATIENCE_MS);
 /// How often such a node is looked for among the members.
 const UNAWARE_PAUSE_MS: u64 = 500;
+/// A watch names the targets of a fence with at most so many. Larger fences are mostly found in
+/// small clusters, whose chains of fences are short.
+const NAMED_TARGETS_MAX: usize = 1_000;
 const NOTE_AFTER_MS: u64 = 3_000;
 
 /// The watches of one holder. A holder that no fence waits for has none. Its times are monotonic.
@@ -73,6 +76,32 @@ pub(super) struct Asked {
     /// Those of the waits for which the holder's word is believed.
     believed: BTreeSet<u64>,
     is_reviewed: bool,
+}
+
+/// What to ask about `source` for these waits.
+fn describe(source: &Source, waits: &[&Wait]) -> Watched {
+    let marks = BTreeSet::from_iter(waits.iter().filter_map(|wait| wait.mark.clone()));
+    let unmarked = waits.iter().filter(|wait| wait.mark.is_none());
+    let unmarked = BTreeSet::from_iter(unmarked.map(|wait| wait.id));
+    let mut targets = BTreeMap::<u64, BTreeSet<u64>>::new();
+    for wait in waits.iter().filter(|wait| wait.has_same_keys) {
+        let keys = wait.keys().take(NAMED_TARGETS_MAX + 1);
+        targets.entry(wait.id).or_default().extend(keys);
+    }
+    for wait in waits.iter().filter(|wait| !wait.has_same_keys) {
+        targets.remove(&wait.id);
+    }
+    let small = targets
+        .into_iter()
+        .filter(|(_, keys)| keys.len() <= NAMED_TARGETS_MAX);
+    Watched {
+        log: source.log.clone(),
+        marks: marks.into_iter().collect(),
+        unmarked: unmarked.into_iter().collect(),
+        targets: small
+            .map(|(id, keys)| (id, keys.into_iter().collect()))
+            .collect(),
+    }
 }
 
 impl Custody {
@@ -191,32 +220,24 @@ impl Custody {
             believed: BTreeSet::new(),
             is_reviewed: false,
         };
-        let mut by_source = BTreeMap::<&Source, (BTreeSet<&Mark>, BTreeSet<u64>)>::new();
+        let mut by_source = BTreeMap::<&Source, Vec<&Wait>>::new();
         for wait in pairs
             .iter()
             .flat_map(|pair| self.logs[&pair.log].waits.of(&pair.source))
         {
             let is_believed = is_aware && wait.unaware_until_ms <= self.now.monotonic_ms;
             asked.believed.extend(is_believed.then_some(wait.serial));
-            match &wait.mark {
-                Some(mark) if is_believed => {
-                    by_source.entry(&wait.source).or_default().0.insert(mark);
-                }
-                Some(_) => {}
-                None => {
-                    by_source.entry(&wait.source).or_default().1.insert(wait.id);
-                    asked.unmarked.insert(wait.serial);
-                }
+            asked
+                .unmarked
+                .extend(wait.mark.is_none().then_some(wait.serial));
+            if is_believed || wait.mark.is_none() {
+                by_source.entry(&wait.source).or_default().push(wait);
             }
         }
         let mut watch = Watch::default();
-        for (source, (marks, unmarked)) in by_source {
+        for (source, waits) in by_source {
             asked.sources.push(source.clone());
-            watch.logs.push(Watched {
-                log: source.log.clone(),
-                marks: marks.into_iter().cloned().collect(),
-                unmarked: unmarked.into_iter().collect(),
-            });
+            watch.logs.push(describe(source, &waits));
         }
         (watch, asked)
     }

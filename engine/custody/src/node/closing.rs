@@ -2,7 +2,7 @@
 
 use super::pending::{AfterSave, Pending};
 use super::{Custody, OWN, Pair, hold};
-use crate::arrivals::Peers;
+use crate::arrivals::{Peers, RECENT_MS};
 use crate::effects::{Effect, Opening, Reply, Ticket};
 use crate::fences::{PATIENCE_MS, START_MS, Targets, Wait, by_shard};
 use crate::marks::{awaited_below, id_at, restart_id, time_of};
@@ -164,16 +164,34 @@ impl Custody {
 
     /// The same for one fence that has all these `waits`.
     pub(super) fn close_for_all(&mut self, id: &LogId, waits: Vec<Wait>, then: AfterSave) {
+        let has_same_keys =
+            *id == OWN && waits.first().is_some_and(|wait| self.has_same_keys(wait));
         let (Some(log), Some(first)) = (self.logs.get_mut(id), waits.first()) else {
             return;
         };
         let (number, question) = (first.number, hold(first));
         let holders = BTreeSet::from_iter(waits.iter().map(|wait| wait.source.node.clone()));
         for wait in waits {
-            log.waits.add(Wait { number, ..wait });
+            log.waits.add(Wait {
+                number,
+                has_same_keys,
+                ..wait
+            });
         }
         self.ask_shards(id, question, Pending::Hold(id.clone(), number, then));
         holders.iter().for_each(|holder| self.watch_soon(holder));
+    }
+
+    /// Each node has keys of its own for the results of aggregation. A change of keys matters for
+    /// as long as samples from before it may be waiting.
+    fn has_same_keys(&mut self, wait: &Wait) -> bool {
+        if self.logs[&OWN].waits.is_empty() {
+            self.rekeyed_ms
+                .take_if(|at_ms| *at_ms < self.now.unix_ms - RECENT_MS);
+        }
+        self.rekeyed_ms.is_none()
+            && !wait.is_for_all()
+            && !wait.keys().any(|key| self.results.has_key(key))
     }
 
     pub(super) fn on_held(&mut self, log: &LogId, number: u64, then: AfterSave, reply: Reply) {

@@ -134,6 +134,8 @@ pub struct Custody {
     first_fences: Option<u64>,
     /// When this run began, if the previous one ended in an outage.
     troubled_ms: Option<i64>,
+    /// When series have last come to this node or passed it under a new key, on the wall clock.
+    rekeyed_ms: Option<i64>,
     logs: BTreeMap<LogId, Log>,
     /// By the nodes that hold awaited logs.
     inquiries: BTreeMap<String, Inquiry>,
@@ -202,6 +204,7 @@ impl Custody {
             gap: gap::Gap::default(),
             first_fences: None,
             troubled_ms: was_in_outage.then_some(now.unix_ms),
+            rekeyed_ms: None,
             logs: BTreeMap::new(),
             inquiries: BTreeMap::new(),
             watchers: Default::default(),

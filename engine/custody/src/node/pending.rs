@@ -10,7 +10,7 @@ use super::notices::{NoticeSearch, NoticesFor};
 use super::silence::Silent;
 use super::unannounced::{Gate, LogsFor, Scope};
 use super::unclaimed::Batch;
-use super::watchers::{Lacking, Look};
+use super::watchers::Look;
 use crate::catalog::Scrapes;
 use crate::effects::{Member, Reply, ShardState, Ticket};
 use crate::fences::SavedFences;
@@ -68,8 +68,8 @@ pub(super) enum Pending {
     PutOff,
 
     LookAtEnd(Look),
-    LookAtLacking(Look, Vec<Mark>),
-    LookAtStates(Look, Lacking),
+    LookAtLacking(Look),
+    LookAtStates(Look),
     AnswerMarks(Ticket, LogId, Vec<u64>),
     AnswerLacking(Ticket, LogId, Vec<Mark>),
     AnswerProgress(Ticket, LogId),
@@ -162,8 +162,8 @@ impl Custody {
             Pending::Isolation(before_ms) => self.note_backlogs_at_isolation(before_ms, reply),
             Pending::Watch(asked) => self.on_watch_reply(&asked, reply),
             Pending::LookAtEnd(look) => self.on_look_at_end(look, reply),
-            Pending::LookAtLacking(look, marks) => self.on_look_at_lacking(look, marks, reply),
-            Pending::LookAtStates(look, lacking) => self.on_look_at_states(look, &lacking, reply),
+            Pending::LookAtLacking(look) => self.on_look_at_lacking(look, reply),
+            Pending::LookAtStates(look) => self.on_look_at_states(look, reply),
             Pending::Review(pair, theirs) => self.on_review_states(&pair, &theirs, reply),
             Pending::LogStates(silent) => self.on_log_states(silent, reply),
             Pending::OwnStates(silent, states) => self.on_own_states(silent, states, reply),

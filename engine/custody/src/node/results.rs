@@ -114,6 +114,10 @@ impl Results {
         (self.told_ms).retain(|name, _| self.former.contains_key(name));
     }
 
+    pub(super) fn has_key(&self, key: u64) -> bool {
+        self.keys.contains(&key) || self.ending_keys.contains(&key)
+    }
+
     fn has_to_poll(&self) -> bool {
         !self.keys.is_empty() && self.former.len() + self.idle.len() > 0
     }

@@ -42,11 +42,18 @@ impl Custody {
         let own_log = |node: &str| Some(Source::own_log_of(node));
         let (unsent_in, from, id) = match arrival.passage.clone() {
             Passage::Direct => (own_log(&arrival.sender), arrival.sender, arrival.id),
-            Passage::Forward { from, id } => (own_log(&from), from, id),
+            Passage::Forward { from, id, .. } => (own_log(&from), from, id),
             Passage::PassOn { id, unsent_in } => (unsent_in, String::new(), id),
         };
         let mut batch = Batch::new(from, id, arrival.scrapes, now);
         let all = (batch.scrapes.iter()).map(|last| (last.target.key, last.timestamp_ms));
+        if let Passage::Forward {
+            has_same_keys: false,
+            ..
+        } = arrival.passage
+        {
+            self.rekeyed_ms = Some(now.unix_ms);
+        }
         let saved = unsent_in.map(|log| self.receive(log, &Vec::from_iter(all), now));
         self.tell_shards(ShardNews::TakeOver, batch.scrapes.clone());
         let (view, mut tickets) = (timeline.view_at(i64::MAX), Vec::from_iter(saved));
@@ -113,6 +120,10 @@ impl Custody {
     /// Each scrape comes with its target's present key and owner.
     fn forward(&mut self, batch: &Batch, all: Vec<(Arc<Scrape>, u64, &str)>) {
         let (mut by_owner, now_ms) = (BTreeMap::<&str, Scrapes>::new(), self.now.unix_ms);
+        let has_same_keys = all.iter().all(|(last, key, _)| *key == last.target.key);
+        if !has_same_keys {
+            self.rekeyed_ms = Some(now_ms);
+        }
         for (last, key, owner) in &all {
             let mut passed = passed_on(last, now_ms);
             if *key != last.target.key {
@@ -125,7 +136,14 @@ impl Custody {
         for (owner, scrapes) in by_owner {
             let to = owner.to_owned();
             let (from, id) = (batch.from.clone(), batch.id);
-            let (passage, bytes) = (Passage::Forward { from, id }, encode(&scrapes));
+            let (passage, bytes) = (
+                Passage::Forward {
+                    from,
+                    id,
+                    has_same_keys,
+                },
+                encode(&scrapes),
+            );
             let effect = |ticket| Effect::Deliver(ticket, owner.into(), passage, bytes);
             self.cause(effect, Pending::Forward { to, scrapes });
         }

@@ -6,7 +6,7 @@ use crate::effects::{Member, Opening, ShardState};
 use crate::manifest::Manifest;
 use crate::protocol::Question;
 use ringscrape_config::Config;
-use ringscrape_remote_write::internal::{Asker, EndpointQueue, QueueState};
+use ringscrape_remote_write::internal::{Asker, Awaited, EndpointQueue, QueueState};
 use ringscrape_remote_write::source::{LogSource, Next};
 use ringscrape_remote_write::{LastAnswer, QueueOptions};
 use ringscrape_wal::scrape::Position;
@@ -252,12 +252,13 @@ impl Node {
     fn ask_shard(&mut self, question: ShardQuestion) -> Reply {
         self.end.0.offset += 8;
         (self.queue).poll(&mut self.end, Default::default(), 1, &mut Vec::new());
-        let lacking = |(mark, fences_below): &(Vec<Position>, u64)| {
+        let lacking = |awaited: &Awaited| {
             let asker = Asker {
-                fences_below: *fences_below,
+                fences_below: awaited.fences_below,
+                targets: awaited.targets.as_deref(),
                 ..Asker::FOR_ALL
             };
-            match self.queue.lacking(mark[0], true, asker) {
+            match self.queue.lacking(awaited.ends[0], true, asker) {
                 Some(_) if self.state.iter().all(|it| it.is_drained) => Vec::new(),
                 _ => vec!["receiver".to_owned()],
             }
@@ -1022,4 +1023,20 @@ fn the_shards_get_one_fence_for_all_logs_also_after_a_restart() {
         assert_eq!(numbers.len(), 1);
         cluster.start("a", earlier(json!(cluster.nodes["a"].saved)));
     }
+}
+
+#[test]
+fn a_handover_waits_only_for_the_fences_of_its_own_targets() {
+    let mut cluster = Cluster::of(&["a", "same", "other", "rekeyed"]);
+    cluster.hand_over("silent", "a", 1);
+    cluster.run(1);
+    cluster.hand_over("a", "same", 1);
+    cluster.hand_over("a", "other", 2);
+    cluster.with("rekeyed", |custody, now| {
+        custody.rekeyed_ms = Some(now.unix_ms)
+    });
+    cluster.hand_over("a", "rekeyed", 3);
+    cluster.run(2);
+    let waits = ["same", "other", "rekeyed"].map(|node| !cluster.waits_for(node).is_empty());
+    assert_eq!(waits, [true, false, true]);
 }

@@ -9,8 +9,8 @@ use crate::arrivals::RECENT_MS;
 use crate::effects::{Reply, ShardQuestion, ShardState, Ticket};
 use crate::protocol::{LogId, Mark, split_lacking};
 use crate::receivers::{self, USUAL_LAG_MS};
-use crate::watch::{LogStatus, Status, Watch};
-use std::collections::{BTreeMap, BTreeSet};
+use crate::watch::{LogStatus, Status, Watch, Watched};
+use std::collections::BTreeMap;
 
 /// The pause between two looks doubles from the first value to the second.
 const PAUSE_MS: (u64, u64) = (100, 1_000);
@@ -55,13 +55,12 @@ struct Part {
     ticket: Ticket,
     /// Which of its logs this is.
     index: usize,
-    marks: Vec<Mark>,
-    unmarked: Vec<u64>,
+    /// With the new marks among its marks.
+    watched: Watched,
     new_marks: Vec<Mark>,
+    /// What lacks before each of its marks.
+    lacking: Vec<Vec<String>>,
 }
-
-/// What lacks before each mark of a look.
-pub(super) type Lacking = BTreeMap<Mark, Vec<String>>;
 
 impl Lookout {
     fn due_ms(&self) -> Option<u64> {
@@ -139,8 +138,8 @@ impl Custody {
                     .map(|(index, watched)| Part {
                         ticket: *ticket,
                         index,
-                        marks: watched.marks.clone(),
-                        unmarked: watched.unmarked.clone(),
+                        watched: watched.clone(),
+                        lacking: Vec::new(),
                         new_marks: Vec::new(),
                     })
             });
@@ -165,12 +164,18 @@ impl Custody {
             None => {}
         }
         if self.logs[&log].gates_for_all > 0 {
-            let unmarked = look.parts.extract_if(.., |part| !part.unmarked.is_empty());
+            let unmarked = look
+                .parts
+                .extract_if(.., |part| !part.watched.unmarked.is_empty());
             for part in Vec::from_iter(unmarked) {
                 self.set_status(&part, LogStatus::Failed);
             }
         }
-        match look.parts.iter().all(|part| part.unmarked.is_empty()) {
+        match look
+            .parts
+            .iter()
+            .all(|part| part.watched.unmarked.is_empty())
+        {
             true => self.look_for_lacking(look),
             false => self.ask_shards(&log, ShardQuestion::End, Pending::LookAtEnd(look)),
         }
@@ -181,57 +186,68 @@ impl Custody {
             return self.end_look(look, |_| LogStatus::Failed);
         };
         for part in &mut look.parts {
-            part.new_marks = log.open_marks(&part.unmarked, &ends, self.now);
-            part.marks.extend(part.new_marks.iter().cloned());
+            part.new_marks = log.open_marks(&part.watched.unmarked, &ends, self.now);
+            part.watched.marks.extend(part.new_marks.iter().cloned());
         }
         self.look_for_lacking(look);
     }
 
     fn look_for_lacking(&mut self, look: Look) {
-        let marks = BTreeSet::from_iter(look.parts.iter().flat_map(|part| &part.marks));
-        let marks = Vec::from_iter(marks.into_iter().cloned());
-        let (log, question) = (
-            look.log.clone(),
-            self.logs[&look.log].lacking_question(&marks),
-        );
-        self.ask_shards(&log, question, Pending::LookAtLacking(look, marks));
+        let (id, log) = (look.log.clone(), &self.logs[&look.log]);
+        let awaited = look.parts.iter().flat_map(|Part { watched, .. }| {
+            watched
+                .marks
+                .iter()
+                .map(|mark| log.awaited(mark, watched.targets.get(&mark.id).cloned()))
+        });
+        let question = ShardQuestion::Lacking(awaited.collect());
+        self.ask_shards(&id, question, Pending::LookAtLacking(look));
     }
 
-    pub(super) fn on_look_at_lacking(&mut self, look: Look, marks: Vec<Mark>, reply: Reply) {
+    pub(super) fn on_look_at_lacking(&mut self, mut look: Look, reply: Reply) {
         let (Reply::ShardsLack(shards), Some(log)) = (reply, self.logs.get_mut(&look.log)) else {
             return self.end_look(look, |_| LogStatus::Failed);
         };
-        let lacking = log.note_lacking(&marks, &shards, self.now);
-        let lacking = Lacking::from_iter(marks.into_iter().zip(lacking));
-        if lacking.values().all(Vec::is_empty) {
-            return self.conclude_look(look, &lacking, &[]);
+        let marks = look
+            .parts
+            .iter()
+            .flat_map(|part| part.watched.marks.clone());
+        let lacking = log.note_lacking(&Vec::from_iter(marks), &shards, self.now);
+        let is_sent = lacking.iter().all(Vec::is_empty);
+        let mut lacking = lacking.into_iter();
+        for part in &mut look.parts {
+            part.lacking = lacking.by_ref().take(part.watched.marks.len()).collect();
+        }
+        if is_sent {
+            return self.conclude_look(look, &[]);
         }
         let (log, before_ms) = (look.log.clone(), self.now.unix_ms - USUAL_LAG_MS);
         self.ask_shards(
             &log,
             ShardQuestion::Behind(before_ms),
-            Pending::LookAtStates(look, lacking),
+            Pending::LookAtStates(look),
         );
     }
 
-    pub(super) fn on_look_at_states(&mut self, look: Look, lacking: &Lacking, reply: Reply) {
+    pub(super) fn on_look_at_states(&mut self, look: Look, reply: Reply) {
         match reply {
-            Reply::ShardStates(shards) => self.conclude_look(look, lacking, &shards),
+            Reply::ShardStates(shards) => self.conclude_look(look, &shards),
             _ => self.end_look(look, |_| LogStatus::Failed),
         }
     }
 
-    fn conclude_look(&mut self, look: Look, lacking: &Lacking, shards: &[ShardState]) {
+    fn conclude_look(&mut self, look: Look, shards: &[ShardState]) {
         let (now, Some(log)) = (self.now, self.logs.get(&look.log)) else {
             return self.end_look(look, |_| LogStatus::Failed);
         };
         let has_backlog =
             receivers::has_trouble(shards, now.unix_ms - RECENT_MS) || log.awaits_backlog(now);
         let progress = log.progress(shards, now);
-        let mut identities = lacking
-            .values()
-            .flatten()
-            .map(|entry| split_lacking(entry).0);
+        let entries = look
+            .parts
+            .iter()
+            .flat_map(|part| part.lacking.iter().flatten());
+        let mut identities = entries.map(|entry| split_lacking(entry).0);
         let is_unreached = |identity: &str| {
             identity.is_empty() || self.unreached.iter().any(|own| own == identity)
         };
@@ -245,9 +261,11 @@ impl Custody {
         self.end_look(look, |part| LogStatus::Open {
             new_marks: part.new_marks.clone(),
             lacking: part
+                .watched
                 .marks
                 .iter()
-                .map(|mark| (mark.clone(), lacking[mark].clone()))
+                .cloned()
+                .zip(part.lacking.clone())
                 .collect(),
             has_backlog,
             progress: progress.clone(),

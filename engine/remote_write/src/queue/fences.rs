@@ -8,6 +8,7 @@ use super::EVERY_TARGET;
 use super::fronts::CURRENT_MS;
 use ringscrape_wal::scrape::Position;
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 
 /// Begins the entry in a list of lacking tenants that has the keys of single targets instead. No
 /// tenant's id has this character.
@@ -166,6 +167,7 @@ impl Fences {
             .iter()
             .filter(move |one| asker.waits_for(one.id, one.from < end));
         let pairs = earlier.flat_map(|one| one.targets.iter().map(move |target| (one, *target)));
+        let pairs = pairs.filter(move |(_, target)| asker.has(*target));
         pairs.filter(move |(fence, target)| {
             let is_later = |one: &Fence| (fence.from, fence.id) < (one.from, one.id);
             fence.entry.is_some()
@@ -205,6 +207,19 @@ pub struct Asker<'a> {
     /// It waits for the fences with lower ids. If this or the id is `u64::MAX`, it waits for a
     /// fence that is before its mark.
     pub fences_below: u64,
+    /// The sorted keys of its fence, if it needs no other target's held records.
+    pub targets: Option<&'a [u64]>,
+}
+
+/// What a fence of another node waits for in a log.
+#[derive(Debug, Clone, PartialEq)]
+pub struct Awaited {
+    /// Its mark, with one position for each shard of the log that made it.
+    pub ends: Vec<Position>,
+    /// See [`Asker`].
+    pub fences_below: u64,
+    /// See [`Asker`].
+    pub targets: Option<Arc<[u64]>>,
 }
 
 impl Asker<'_> {
@@ -212,6 +227,7 @@ impl Asker<'_> {
     pub const FOR_ALL: Self = Self {
         is_here: &|_| false,
         fences_below: u64::MAX,
+        targets: None,
     };
 
     /// The id of a fence has the time of its closing above this many bits.
@@ -221,6 +237,13 @@ impl Asker<'_> {
     /// such records, although they cannot be older than those behind the fence.
     pub(super) fn is_long_before(self, record_ms: i64) -> bool {
         ((self.fences_below >> Self::SERIAL_BITS) as i64) + CURRENT_MS < record_ms
+    }
+
+    fn has(self, target: u64) -> bool {
+        target == EVERY_TARGET
+            || self
+                .targets
+                .is_none_or(|keys| keys.binary_search(&target).is_ok())
     }
 
     fn waits_for(self, fence: u64, is_before_mark: bool) -> bool {

@@ -318,7 +318,7 @@ fn samples_without_a_usable_tenant_are_counted_by_cause() {
 fn asker(is_here: &dyn Fn(u64) -> bool) -> crate::internal::Asker<'_> {
     crate::internal::Asker {
         is_here,
-        fences_below: u64::MAX,
+        ..crate::internal::Asker::FOR_ALL
     }
 }
 

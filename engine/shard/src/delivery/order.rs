@@ -6,7 +6,7 @@ use super::outlet::Outlet;
 use super::{Delivery, routing};
 use ringscrape_assignment::shard_of;
 use ringscrape_remote_write::Now;
-use ringscrape_remote_write::internal::{Asker, EVERY_TARGET};
+use ringscrape_remote_write::internal::{Asker, Awaited, EVERY_TARGET};
 use ringscrape_wal::log::ShardLog;
 use ringscrape_wal::scrape::Position;
 use std::sync::Arc;
@@ -121,21 +121,23 @@ impl Delivery {
         log.end()
     }
 
-    /// For each mark and `Asker::fences_below`, the endpoints or tenants with unsent records before
-    /// it. `None` while endpoints wait to be applied.
+    /// For each mark, the endpoints or tenants with unsent records before it. `None` while
+    /// endpoints wait to be applied.
     pub fn lacking(
         &mut self,
-        marks: &[(Vec<Position>, u64)],
+        marks: &[Awaited],
         log: &ShardLog,
         is_here: &dyn Fn(u64) -> bool,
         now: Now,
     ) -> Option<Vec<Vec<String>>> {
         // Another node holds its samples back until these are sent.
         self.hurry(now);
-        let of_mark = |&(ref mark, fences_below): &(Vec<Position>, u64)| {
+        let of_mark = |awaited: &Awaited| {
+            let mark = &awaited.ends;
             let asker = Asker {
                 is_here,
-                fences_below,
+                fences_below: awaited.fences_below,
+                targets: awaited.targets.as_deref(),
             };
             let end = log.place_of(self.own_position(mark));
             let entries = |outlet: &Outlet| {

@@ -9,6 +9,7 @@ use crate::log::SyncPolicy;
 use crate::{OldShardLog, ShardOptions};
 use ringscrape_assignment::shard_of;
 use ringscrape_config::Config;
+use ringscrape_remote_write::internal::Awaited;
 use ringscrape_remote_write::internal::{Outgoing, Written};
 use ringscrape_remote_write::post::PosterReply;
 use ringscrape_remote_write::{DropCause, Message, Now, SendResult};
@@ -266,7 +267,7 @@ impl Node {
             let lacking =
                 shard
                     .delivery
-                    .lacking(&[(mark.to_vec(), u64::MAX)], &shard.log, &|_| false, now);
+                    .lacking(&[awaited(mark.to_vec())], &shard.log, &|_| false, now);
             !lacking.unwrap()[0].is_empty()
         })
     }
@@ -471,7 +472,7 @@ fn new_samples_pass_a_previous_owner_only_if_the_window_will_take_its_backlog() 
         previous.scrape(7, "a", 1);
         previous.run(60_000);
         let (now, Shard { delivery, log, .. }) = (previous.now(), &mut previous.shards[0]);
-        let lacking = delivery.lacking(&[(vec![log.end()], u64::MAX)], log, &|_| false, now);
+        let lacking = delivery.lacking(&[awaited(vec![log.end()])], log, &|_| false, now);
         node.now_ms = previous.now_ms;
         node.start(1, keys);
         node.hold_back(&[[7].into()], &[Position::new(LIVE_SEGMENT, 0)]);
@@ -661,5 +662,13 @@ fn a_shard_with_only_new_samples_waits_when_the_receiver_returns() {
             assert!(young == 0 || all > 580, "{all} {keys}");
         }
         assert_eq!(all, 601, "{keys}");
+    }
+}
+
+fn awaited(ends: Vec<Position>) -> Awaited {
+    Awaited {
+        ends,
+        fences_below: u64::MAX,
+        targets: None,
     }
 }

@@ -102,8 +102,22 @@ impl Clustering {
                 let report = self.fitness.report_for(&digests, jobs);
                 reply(Ok(requests::encode(&report, &[])));
             }
-            Some((Request::Forward { from, id }, payload)) => {
-                let way = (sender, Passage::Forward { from, id });
+            Some((
+                Request::Forward {
+                    from,
+                    id,
+                    has_same_keys,
+                },
+                payload,
+            )) => {
+                let way = (
+                    sender,
+                    Passage::Forward {
+                        from,
+                        id,
+                        has_same_keys,
+                    },
+                );
                 (self.take_over(way, payload.into(), jobs, |it| reply(it.map(done)))).await;
             }
             Some((Request::PassOn { id, unsent_in }, payload)) => {

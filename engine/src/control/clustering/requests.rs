@@ -70,7 +70,12 @@ pub(super) enum Request {
     /// Forwards last scrapes that the node `from` handed over in handover `id`, for targets that
     /// have moved on, or have been replaced by others with the same labels. The payload has them
     /// under the present targets' keys. The reply is `()`.
-    Forward { from: String, id: u64 },
+    Forward {
+        from: String,
+        id: u64,
+        #[serde(default)]
+        has_same_keys: bool,
+    },
     /// Asks who owns these targets, each given by its key and its `job` label. The reply is a
     /// `Vec<Owner>`.
     Owners { targets: Vec<(u64, String)> },

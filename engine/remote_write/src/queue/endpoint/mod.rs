@@ -16,7 +16,7 @@ mod turns;
 
 pub use super::EVERY_TARGET;
 pub use super::batcher::EqualEndpoints;
-pub use super::fences::Asker;
+pub use super::fences::{Asker, Awaited};
 pub use super::fronts::{Fronts, Member, Standing};
 pub use super::rate::Rate;
 pub use super::routing_reports::{Event, Order, RoutingStats, TenantStats, Unroutable};

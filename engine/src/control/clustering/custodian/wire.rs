@@ -92,7 +92,18 @@ pub(super) async fn deliver(
             let sent = peers.hand_over(node.into(), bytes).await;
             return sent.map_or_else(Reply::Undelivered, |()| Reply::Done);
         }
-        Passage::Forward { from, id } => (Request::Forward { from, id }, ANSWER_TIMEOUT),
+        Passage::Forward {
+            from,
+            id,
+            has_same_keys,
+        } => (
+            Request::Forward {
+                from,
+                id,
+                has_same_keys,
+            },
+            ANSWER_TIMEOUT,
+        ),
         Passage::PassOn { id, unsent_in } => (Request::PassOn { id, unsent_in }, BRIEF_TIMEOUT),
     };
     match requests::ask(&*peers, &node, (&request, &bytes), timeout).await {
