@@ -836,6 +836,7 @@ paths:
                     properties:
                       incidents: {type: array, items: {type: object}}
                       nodes: {type: array, items: {type: object}}
+                      silent: {type: array, items: {type: string}}
         default: {$ref: '#/components/responses/Error'}
   /api/v1/cluster/configs:
     get:
