@@ -249,8 +249,9 @@ impl Custody {
         batch.stage = Stage::Waiting(batch.arrived_ms + PAUSE_MS);
         let is_foreign = |it: &View| jobs.owners(&batch.scrapes, it).contains(&Owner::Undecided);
         // If the job keeps other settings than this node's, the handover was meant for a change
-        // that has been called off. After the next one, no peer could name the owner.
-        if coming(timeline, self.now).all(is_foreign) {
+        // that has been called off. After the next one, no peer could name the owner. A node that
+        // is leaving has no time to wait for its discovery either.
+        if self.leaving.is_some() || coming(timeline, self.now).all(is_foreign) {
             batch.hurry(self.now);
         } else if let Some((since_ms, _)) = batch.interlude(timeline, self.now) {
             batch.ask_by(since_ms, self.now);
