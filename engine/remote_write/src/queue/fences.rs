@@ -156,7 +156,8 @@ impl Fences {
 
     /// The fences and their targets for which a node waits that has its mark at `end`. A target may
     /// have moved on before it got a record here. Only its present stay concerns no other node,
-    /// unless the target is late: then it may outlast a partition in which both have scraped it.
+    /// unless both have scraped it in a partition. That may be so if the target is late, or if the
+    /// asker has a later fence for it.
     pub(super) fn awaited(
         &self,
         end: Position,
@@ -171,6 +172,7 @@ impl Fences {
         pairs.filter(move |(fence, target)| {
             let is_later = |one: &Fence| (fence.from, fence.id) < (one.from, one.id);
             fence.entry.is_some()
+                || asker.targets.is_some() && asker.goes_by_id(fence.id)
                 || !(asker.is_here)(*target)
                 || all.iter().any(|one| is_later(one) && one.is_for(*target))
         })
@@ -247,10 +249,15 @@ impl Asker<'_> {
     }
 
     fn waits_for(self, fence: u64, is_before_mark: bool) -> bool {
-        match self.fences_below.max(fence) {
-            u64::MAX => is_before_mark,
-            _ => fence < self.fences_below,
+        match self.goes_by_id(fence) {
+            true => fence < self.fences_below,
+            false => is_before_mark,
         }
+    }
+
+    /// Waits that follow the order of ids cannot form a cycle.
+    fn goes_by_id(self, fence: u64) -> bool {
+        self.fences_below.max(fence) != u64::MAX
     }
 }
 
