@@ -8,7 +8,7 @@ use crate::effects::{Effect, Reply, ShardNews, Ticket};
 use crate::protocol::{Passage, Source};
 use ringscrape_aggregation::passed_on;
 use ringscrape_cluster::fitness::unclaimed::Owner;
-use ringscrape_cluster::{Now, Timeline, View};
+use ringscrape_cluster::{Now, Timeline};
 use ringscrape_wal::definition::Target;
 use ringscrape_wal::handover::encode;
 use ringscrape_wal::scrape::Scrape;
@@ -61,7 +61,7 @@ impl Custody {
             Passage::Direct => {
                 self.gap.note_handover(&keys(&batch.scrapes));
                 self.forward_passing(&batch, jobs, timeline);
-                self.redirect(&mut batch, jobs, view);
+                self.redirect(&mut batch, jobs, timeline);
                 let ticket = self.ticket();
                 tickets.push(ticket);
                 batch.may_forward = true;
@@ -103,14 +103,15 @@ impl Custody {
     }
 
     /// Leaves in the batch only the targets that no job has. If another target has the same labels,
-    /// forwards the series to the owner of that.
-    fn redirect(&mut self, batch: &mut Batch, jobs: &dyn Catalog, view: &View) {
+    /// forwards the series to the node that scrapes that one first.
+    fn redirect(&mut self, batch: &mut Batch, jobs: &dyn Catalog, of: &Timeline) {
         let mut replaced = Vec::new();
         batch.scrapes.retain(|last| !jobs.has(last));
         batch.scrapes.retain(|last| {
-            let successor = jobs.successor(last, view);
-            if let Some((key, Some(owner))) = successor {
-                replaced.push((last.clone(), key, owner));
+            let successor = jobs.successor(last, of.view_at(i64::MAX));
+            if let Some((key, Some(last_owner))) = successor {
+                let owner = first_owner((key, last), jobs, of, self.now.unix_ms);
+                replaced.push((last.clone(), key, owner.unwrap_or(last_owner)));
             }
             successor.is_none()
         });
@@ -156,4 +157,23 @@ impl Custody {
             self.hand_over(to, scrapes, self.now);
         }
     }
+}
+
+/// Who has the first slot of the target `key`, which replaces that of `last`, once its settings are
+/// in force.
+fn first_owner<'a>(
+    (key, last): (u64, &Scrape),
+    jobs: &dyn Catalog,
+    timeline: &'a Timeline,
+    now_ms: i64,
+) -> Option<&'a str> {
+    let mut successor = [Arc::new(last.clone())];
+    Arc::make_mut(&mut successor[0]).target = Target::new(key, last.target.labels.clone());
+    let mut times = std::iter::successors(Some(now_ms), |at_ms| timeline.next_change_ms(*at_ms));
+    let from_ms = times.find(|at_ms| {
+        let owners = jobs.owners(&successor, timeline.view_at(*at_ms));
+        matches!(owners[..], [Owner::Node(_)])
+    })?;
+    Arc::make_mut(&mut successor[0]).timestamp_ms = from_ms;
+    jobs.next_owners(&successor, timeline)[0]
 }
