@@ -2,8 +2,8 @@
 
 use crate::catalog::{Lent, Scrapes};
 use crate::fences::{SavedFences, Targets};
-use crate::protocol::{LogId, Mark, MovedLog, Notice, Outcome, Passage, Progress, Question};
-use crate::watch::Status;
+use crate::protocol::{LogId, Mark, MovedLog, Notice, Outcome, Passage, Progress};
+use crate::watch::{Status, Watch};
 use ringscrape_cluster::fitness::unclaimed::Owner;
 use ringscrape_config::Destination;
 use ringscrape_remote_write::internal::{Awaited, QueueState};
@@ -110,6 +110,32 @@ pub enum ShardNews {
     NotHandedOver,
     /// They no longer exist, so their series need staleness markers.
     Ended,
+}
+
+/// A message to another node. Each variant names the [`Reply`] that it gets.
+#[derive(Debug, Clone, PartialEq)]
+pub enum Question {
+    /// How far are the node's logs sent? `Status`, once there is news. Older releases ask the next
+    /// five questions instead.
+    Watch(Watch),
+    /// What are the marks for the fences with these ids? `Marks`, as far as known, or `Sent`.
+    Marks(LogId, Vec<u64>),
+    /// Which endpoints and tenants lack records before each mark? `Lacking`, or `Sent`.
+    Lacking(LogId, Vec<Mark>),
+    /// Is the log being sent, and if not, why? `Progress`.
+    Progress(LogId),
+    /// Which logs has the node given away? `MovedLogs`.
+    MovedLogs,
+    /// Which of its endpoints may have other identities on other nodes? `Destinations`.
+    Destinations,
+    /// For which endpoints and tenants does any of its logs get 429 or 5xx? `PutOff`.
+    PutOff,
+    /// Which notices has it heard lately? `Notices`.
+    Notices,
+    /// The notice of a stopping node. `Done`.
+    Hear(Notice),
+    /// Stop waiting for this node. `Done`.
+    Forget(String),
 }
 
 /// A question to all shards of a log. Replies have one item for each shard.

@@ -32,13 +32,13 @@ mod whereabouts;
 pub use arrivals::{Assigned, Peers};
 pub use catalog::{Catalog, Lent, Scrapes, job_label, keys_and_jobs};
 pub use effects::{
-    Effect, Member, Note, Opening, Reply, ShardNews, ShardQuestion, ShardState, Ticket,
+    Effect, Member, Note, Opening, Question, Reply, ShardNews, ShardQuestion, ShardState, Ticket,
 };
 pub use fences::{SavedFences, Targets};
 pub use manifest::{Manifest, segment_bytes};
 pub use node::{Arrival, Custody, Earlier, LACKS_ENDPOINT, LeaveStage, OwnLog, STOPPING};
 pub use protocol::{
-    LogId, Mark, MovedLog, Notice, Outcome, Passage, Progress, Question, Source, handover_id,
+    LogId, Mark, MovedLog, Notice, Outcome, Passage, Progress, Source, handover_id,
 };
 pub use receivers::is_waiting_futile;
 pub use relay::Way;

@@ -60,6 +60,13 @@ pub(crate) fn is_late(id: u64, now: Now) -> bool {
     time_of(id).is_some_and(|at_ms| at_ms + PROMPT_MS_MAX < now.unix_ms.unsigned_abs())
 }
 
+impl Mark {
+    /// Whether its fence was closed before this time, as far as its id tells.
+    pub fn is_before(&self, at_ms: i64) -> bool {
+        time_of(self.id) < Some(at_ms.unsigned_abs())
+    }
+}
+
 /// The marks of one log.
 #[derive(Debug, Default)]
 pub(crate) struct Marks {

@@ -1,6 +1,5 @@
 //! Defines what nodes ask and tell each other about their logs.
 
-use crate::watch::Watch;
 use ringscrape_wal::scrape::Position;
 use serde::{Deserialize, Serialize};
 
@@ -37,11 +36,6 @@ impl Mark {
     pub(crate) fn new(id: u64, ends: &[Position]) -> Self {
         let ends = ends.iter().map(|end| (end.segment, end.offset)).collect();
         Self { id, ends }
-    }
-
-    /// Whether its fence was closed before this time, as far as its id tells.
-    pub fn is_before(&self, at_ms: i64) -> bool {
-        crate::marks::time_of(self.id) < Some(at_ms.unsigned_abs())
     }
 
     pub(crate) fn positions(&self) -> Vec<Position> {
@@ -141,32 +135,6 @@ impl From<Outcome> for String {
             Outcome::PutOff(entry) => entry,
         }
     }
-}
-
-/// A message to another node. Each variant names the [`Reply`](crate::Reply) that it gets.
-#[derive(Debug, Clone, PartialEq)]
-pub enum Question {
-    /// How far are the node's logs sent? `Status`, once there is news. Older releases ask the next
-    /// five questions instead.
-    Watch(Watch),
-    /// What are the marks for the fences with these ids? `Marks`, as far as known, or `Sent`.
-    Marks(LogId, Vec<u64>),
-    /// Which endpoints and tenants lack records before each mark? `Lacking`, or `Sent`.
-    Lacking(LogId, Vec<Mark>),
-    /// Is the log being sent, and if not, why? `Progress`.
-    Progress(LogId),
-    /// Which logs has the node given away? `MovedLogs`.
-    MovedLogs,
-    /// Which of its endpoints may have other identities on other nodes? `Destinations`.
-    Destinations,
-    /// For which endpoints and tenants does any of its logs get 429 or 5xx? `PutOff`.
-    PutOff,
-    /// Which notices has it heard lately? `Notices`.
-    Notices,
-    /// The notice of a stopping node. `Done`.
-    Hear(Notice),
-    /// Stop waiting for this node. `Done`.
-    Forget(String),
 }
 
 /// Splits an entry of `Reply::Lacking` after the endpoint's identity. The rest names a part of the

@@ -1,6 +1,5 @@
 //! `/api/v1/cluster/fitness`: each node's problems, lag, backlog and failing targets.
 
-use super::incidents::{Incident, incidents};
 use super::peers::Peers;
 use super::turns::ask_in_turn;
 use super::view::{ClusterView, MemberState};
@@ -26,27 +25,6 @@ pub struct FitnessView {
     #[doc(hidden)]
     #[serde(default)]
     pub silent: Vec<String>,
-}
-
-impl FitnessView {
-    /// The cluster's incidents, including the active nodes whose health is unknown.
-    #[doc(hidden)]
-    pub fn incidents(&self, view: &ClusterView) -> Vec<Incident> {
-        let mut nodes = self.nodes.clone();
-        let active = view
-            .members
-            .iter()
-            .filter(|member| member.state == MemberState::Participant);
-        for member in active.filter(|member| self.silent.contains(&member.name)) {
-            let mut node = NodeFitness {
-                name: member.name.clone(),
-                ..NodeFitness::default()
-            };
-            node.add(Problem::new(Cause::NodeDown, "does not report its health"));
-            nodes.push(node);
-        }
-        incidents(view, &nodes)
-    }
 }
 
 /// The health of one node.
@@ -200,7 +178,7 @@ pub(super) async fn list(
         _ => true,
     });
     let names = Vec::from_iter(members.map(|member| &member.name));
-    let ask = |name| ask_in_turn(peers, name, QUESTION.to_vec(), ANSWER_TIMEOUT);
+    let ask = |name| ask_in_turn(move || peers.ask(name, QUESTION.to_vec()), ANSWER_TIMEOUT);
     let answers = futures_util::future::join_all(names.iter().map(|name| ask(name))).await;
     let mut all = FitnessView::default();
     for (name, answer) in names.into_iter().zip(answers) {

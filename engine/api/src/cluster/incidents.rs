@@ -1,6 +1,6 @@
 //! Groups the problems of all nodes by their cause, for the pages and for `cluster status`.
 
-use super::fitness::{Cause, NodeFitness, Problem};
+use super::fitness::{Cause, FitnessView, NodeFitness, Problem};
 use super::view::{ClusterView, MemberState};
 use ringscrape_config::format_duration;
 use serde::Serialize;
@@ -60,6 +60,27 @@ fn wording(cause: Cause) -> [&'static str; 3] {
         Cause::Doubtful => ["Samples may be missing",
             "They have usually arrived. Check the receiver for gaps.", "samples-may-be-missing"],
         Cause::Other => ["Nodes of another release have problems", "See their logs.", ""],
+    }
+}
+
+impl FitnessView {
+    /// The cluster's incidents, including the active nodes whose health is unknown.
+    #[doc(hidden)]
+    pub fn incidents(&self, view: &ClusterView) -> Vec<Incident> {
+        let mut nodes = self.nodes.clone();
+        let active = view
+            .members
+            .iter()
+            .filter(|member| member.state == MemberState::Participant);
+        for member in active.filter(|member| self.silent.contains(&member.name)) {
+            let mut node = NodeFitness {
+                name: member.name.clone(),
+                ..NodeFitness::default()
+            };
+            node.add(Problem::new(Cause::NodeDown, "does not report its health"));
+            nodes.push(node);
+        }
+        incidents(view, &nodes)
     }
 }
 

@@ -296,7 +296,7 @@ pub(crate) async fn ask_all(
     questions: Vec<(String, Question)>,
 ) -> Vec<(String, Result<Answer, AskError>)> {
     let asked = questions.into_iter().map(|(node, question)| async move {
-        let answer = ask_in_turn(&**peers, &node, encode(&question), ANSWER_TIMEOUT).await;
+        let answer = ask_in_turn(|| peers.ask(&node, encode(&question)), ANSWER_TIMEOUT).await;
         (node, decode(answer))
     });
     futures_util::future::join_all(asked).await

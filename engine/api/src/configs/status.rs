@@ -53,7 +53,7 @@ async fn ask_owners(context: &Context, configs: &[ConfigStatus]) -> Option<(ByJo
     let jobs = configs.iter().flat_map(|one| one.jobs.clone()).collect();
     let question = &serde_json::to_vec(&Question::Sending(jobs)).ok()?;
     let ask = async |node: &String| match fleet.peers.as_deref().filter(|_| **node != *fleet.me) {
-        Some(others) => ask_in_turn(others, node, question.clone(), peers::ANSWER_TIMEOUT)
+        Some(others) => ask_in_turn(|| others.ask(node, question.clone()), peers::ANSWER_TIMEOUT)
             .await
             .ok(),
         None => {

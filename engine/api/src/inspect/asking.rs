@@ -44,7 +44,7 @@ pub(super) async fn ask_node<T: DeserializeOwned + Send + 'static>(
     let answer = while_wanted(async {
         match &fleet.peers {
             Some(peers) if *node != *fleet.me => {
-                let asking = ask_in_turn(&**peers, &node, ask.encode(), timeout);
+                let asking = ask_in_turn(|| peers.ask(&node, ask.encode()), timeout);
                 tokio::time::timeout(timeout, asking).await
             }
             _ => {

@@ -6,6 +6,7 @@ use super::reply::{Refusal, Reply};
 use super::rule_row::RuleRow;
 use super::series_owner::{self, Explain};
 use crate::cluster::Selector;
+use crate::cluster::turns::STREAMS_MAX;
 use crate::liveness::Liveness;
 use crate::work::{self, ANSWERS, Pool, Unfinished};
 use ringscrape_runtime::clock;
@@ -27,9 +28,6 @@ const SIZES_MAX: usize = 100_000;
 pub(super) const SERIES_MAX: usize = 10_000;
 /// How many counts, and how many fetches, a node works on at once. Further ones wait.
 const AT_ONCE: usize = 2;
-/// How many streams between nodes these questions may take in each direction. A node accepts 32
-/// from one address, and handovers need some.
-pub(crate) const STREAMS_MAX: usize = 24;
 /// After this time nobody waits for the answer any more.
 const ANSWER_TIME_MAX: Duration = Duration::from_secs(10);
 

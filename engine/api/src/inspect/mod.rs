@@ -23,7 +23,6 @@ pub use inspector::Inspector;
 use crate::Context;
 use axum::Router;
 use axum::routing::{get, post};
-pub(crate) use inspector::STREAMS_MAX;
 
 pub(crate) fn routes() -> Router<Context> {
     Router::new()

@@ -2,11 +2,10 @@
 
 use super::adoption::Stage;
 use super::notices::AfterInherit;
-use super::pending::Pending;
-use super::{Custody, Log};
-use crate::effects::{Reply, ShardQuestion, Ticket};
+use super::{Custody, Log, Pending};
+use crate::effects::{Question, Reply, ShardQuestion, Ticket};
 use crate::marks::is_late;
-use crate::protocol::{LogId, Mark, Question};
+use crate::protocol::{LogId, Mark};
 use ringscrape_cluster::Now;
 use ringscrape_config::Destination;
 use ringscrape_remote_write::internal::Awaited;

@@ -4,12 +4,11 @@
 //! or reach a time limit, and each failure doubles the pause before the next.
 
 use super::notices::CATCH_UP_MS;
-use super::pending::{MembersFor, Pending};
 use super::stalls::{self, REVIEW_MS};
-use super::{Custody, Pair};
-use crate::effects::{Effect, Member, Note, Opening, Reply, Ticket};
+use super::{Custody, MembersFor, Pair, Pending};
+use crate::effects::{Effect, Member, Note, Opening, Question, Reply, Ticket};
 use crate::fences::{Holder, PATIENCE_MS, Wait};
-use crate::protocol::{Mark, Notice, Question, Source};
+use crate::protocol::{Mark, Notice, Source};
 use crate::receivers;
 use crate::watch::{LogStatus, Status, Watch, Watched};
 use ringscrape_config::Destination;
@@ -266,9 +265,10 @@ impl Custody {
                 PAUSE_MS.0
             }
             _ => {
-                self.pairs(holder)
-                    .iter()
-                    .for_each(|pair| self.note_silence(pair));
+                for pair in self.pairs(holder) {
+                    self.note_silence(&pair);
+                    self.save_if_changed(&pair);
+                }
                 let inquiry = self.inquiry(holder);
                 inquiry.digest = None;
                 (2 * inquiry.pause_ms).clamp(PAUSE_MS.0, PAUSE_MS.1)

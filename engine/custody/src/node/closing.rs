@@ -1,7 +1,6 @@
 //! Closes fences: for handovers, and at a node's start.
 
-use super::pending::{AfterSave, Pending};
-use super::{Custody, OWN, Pair, hold};
+use super::{AfterSave, Custody, OWN, Pair, Pending, hold};
 use crate::arrivals::{Peers, RECENT_MS};
 use crate::effects::{Effect, Opening, Reply, Ticket};
 use crate::fences::{PATIENCE_MS, START_MS, Targets, Wait, by_shard};

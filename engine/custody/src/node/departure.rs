@@ -3,8 +3,7 @@
 //! A log is given up only once a peer has it on disk, and every node can learn of that. If anything
 //! fails, it stays here. At worst both nodes send it.
 
-use super::pending::{AfterSave, MembersFor, Pending};
-use super::{Custody, Log, OWN};
+use super::{AfterSave, Custody, Log, MembersFor, OWN, Pending};
 use crate::effects::{Effect, Member, Note, Reply, Ticket};
 use crate::marks::id_at;
 use crate::protocol::{LogId, MovedLog, Notice, Source};

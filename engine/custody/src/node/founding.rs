@@ -4,9 +4,8 @@
 //! the place of the *founding*, over restarts and adoptions. Until the first samples from there on
 //! are sent, each node that returns gets a fence at that place.
 
-use super::pending::Pending;
-use super::unannounced::{Logs, LogsFor};
-use super::{Custody, OWN};
+use super::unannounced::Logs;
+use super::{Custody, LogsFor, OWN, Pending};
 use crate::arrivals::Peers;
 use crate::effects::{Member, Reply, ShardQuestion};
 use crate::fences::{Basis, GONE_MS, Place, SILENCE_MS_MAX, START_MS, by_shard};

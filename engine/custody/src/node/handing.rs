@@ -3,8 +3,7 @@
 //! Handovers to one node are batched and retried briefly. The new owner needs them before its first
 //! scrape of the target, at most one interval away.
 
-use super::pending::Pending;
-use super::{Custody, OWN};
+use super::{Custody, OWN, Pending};
 use crate::catalog::Scrapes;
 use crate::effects::{Effect, Note, Reply, ShardNews, ShardQuestion};
 use crate::marks::{id_at, number_of};

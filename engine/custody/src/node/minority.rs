@@ -3,8 +3,7 @@
 //! Such a node takes all targets over after a while. Its peers are more likely behind a partition
 //! than dead, so after an outage they need time to send what they have.
 
-use super::pending::Pending;
-use super::{Custody, OWN};
+use super::{Custody, OWN, Pending};
 use crate::effects::{Reply, ShardQuestion};
 use crate::fences::PATIENCE_MS;
 use crate::marks::id_at;

@@ -6,7 +6,7 @@
 //! `leaving` lets the shards stop, `departure` then gives the logs away, and `adoption` takes those
 //! of other nodes.
 //!
-//! `pending` lists the steps that wait for the reply to an effect.
+//! `Pending` lists the steps that wait for the reply to an effect, and `pending` resumes them.
 
 mod adoption;
 mod answering;
@@ -40,21 +40,28 @@ pub use taking::Arrival;
 
 use crate::arrivals::{Arrivals, Peers};
 use crate::catalog::Scrapes;
-use crate::effects::{Effect, Opening, Reply, ShardNews, ShardQuestion, Ticket};
-use crate::fences::{SavedFences, Wait};
+use crate::effects::{Effect, Opening, Reply, ShardNews, ShardQuestion, ShardState, Ticket};
+use crate::fences::{Place, SavedFences, Targets, Wait};
 use crate::marks::Marks;
-use crate::protocol::{LogId, MovedLog, Notice, Outcome, Source};
+use crate::protocol::{LogId, Mark, MovedLog, Notice, Outcome, Progress, Source};
 use crate::waits::{Release, Waits};
 use crate::whereabouts::Whereabouts;
 use adoption::Adoption;
-use asking::Inquiry;
-use founding::Foundings;
-use pending::{AfterSave, MembersFor, Pending};
+use asking::{Asked, Inquiry};
+use departure::{AfterTell, Departure, Move};
+use founding::{Foundings, StartFor};
+use handing::Handover;
+use notices::{NoticeSearch, NoticesFor};
 use ringscrape_cluster::Now;
 use ringscrape_cluster::state::Event;
 use ringscrape_config::{Destination, Endpoint};
+use ringscrape_wal::scrape::Position;
+use silence::Silent;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
+use unannounced::{Gate, Scope};
+use unclaimed::Batch;
+use watchers::Look;
 
 const MUTED_AFTER_MS: u64 = 3_000;
 const OWN: LogId = None;
@@ -173,6 +180,134 @@ impl std::fmt::Debug for Custody {
         all.field("inquiries", &self.inquiries);
         all.field("pending", &self.pending).finish_non_exhaustive()
     }
+}
+
+/// An effect that awaits its reply.
+#[derive(Debug)]
+enum Pending {
+    /// Nothing depends on the reply.
+    Ignored,
+    /// Where the log ends at the start of this run.
+    RunStart(Now),
+    Members(MembersFor),
+    Save(LogId, SavedFences, Vec<AfterSave>),
+
+    /// Where the log ends before this handover is sent.
+    HandoverMark(Handover),
+    Handover(Handover),
+    Forward {
+        to: String,
+        scrapes: Scrapes,
+    },
+    /// The ticket is that of the handover that brought the targets.
+    Borrow(Batch, Option<Ticket>),
+    Owners(Batch),
+    PassOn(Batch),
+
+    /// Where the fence with this number stands.
+    Hold(LogId, u64, AfterSave),
+    /// Where the gate with this number stands, which was closed at this time.
+    Probation(u64, Now),
+    Gate(Gate, Scope),
+    /// The shards' states at this time, which may show backlogs.
+    Backlogs(Now, LogsFor),
+    /// The shards' states, which show whether anything since a founding has been sent.
+    Start {
+        log: LogId,
+        since_ms: i64,
+        was_unsent: bool,
+        then: StartFor,
+    },
+    /// What is behind this time when the node loses its quorum.
+    Isolation(i64),
+
+    Watch(Asked),
+    /// The shards' states, against which the holder's progress is judged.
+    Review(Pair, BTreeMap<String, Progress>),
+    /// The states of the shards of a log whose holder is silent.
+    LogStates(Silent),
+    /// Those of the node's own shards, which are added to those of an adopted log.
+    OwnStates(Silent, Vec<ShardState>),
+    Notices(NoticeSearch),
+    PutOff,
+
+    LookAtEnd(Look),
+    LookAtLacking(Look),
+    LookAtStates(Look),
+    AnswerMarks(Ticket, LogId, Vec<u64>),
+    AnswerLacking(Ticket, LogId, Vec<Mark>),
+    AnswerProgress(Ticket, LogId),
+    AnswerPutOff {
+        ticket: Ticket,
+        logs_left: Vec<LogId>,
+        found: Vec<Outcome>,
+    },
+
+    Copy {
+        moving: Move,
+        to: Source,
+        may_keep: bool,
+        peers_left: Vec<(String, bool)>,
+    },
+    /// A notice is told. `needed` are the nodes that must confirm it, if they are known.
+    Tell {
+        needed: Option<BTreeSet<String>>,
+        then: AfterTell,
+    },
+    SaveMoves(Move, Source),
+    Discard(Departure, Source),
+
+    /// Whether a node without targets still answers.
+    Idle {
+        node: String,
+        asked_ms: i64,
+    },
+    /// Whether a node that gossip no longer hears still answers.
+    Unheard {
+        node: String,
+        left_ms: i64,
+    },
+}
+
+/// What the list of members is needed for.
+#[derive(Debug)]
+enum MembersFor {
+    Logs(LogsFor),
+    Notices(NoticesFor),
+    /// To learn whether a holder that was declared dead has joined again.
+    Return(String),
+    Owners(Batch),
+    Offer(Move),
+    Tell(Notice, AfterTell),
+    /// To learn whether this former name is still in use.
+    Renaming(String),
+    Results,
+}
+
+/// What follows once a log's fences are saved, or saving them has failed.
+#[derive(Debug)]
+enum AfterSave {
+    Nothing,
+    /// Confirm the handover that has closed the fence with this number.
+    Confirm(Ticket, u64),
+    Offer(Move, Vec<(String, bool)>),
+    MoveNext(Departure),
+}
+
+/// What a list of logs is needed for.
+#[derive(Debug)]
+enum LogsFor {
+    Gate(Gate, Arc<[Position]>),
+    /// The same, for the adopted logs alone.
+    AdoptedGate(Gate, Arc<[Position]>),
+    /// The probation of these kept targets is over, whose gate has this number.
+    Kept(u64, Place, Vec<u64>),
+    /// These fences have waited for this node, which has crashed.
+    Crash(String, BTreeSet<(LogId, Place, Targets)>),
+    /// These guesses were made behind a partition.
+    Reunion(BTreeSet<(Place, Targets)>),
+    /// These peers need fences at the foundings of a log.
+    Newcomers(LogId, Peers, Vec<Place>),
 }
 
 impl Custody {

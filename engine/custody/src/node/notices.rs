@@ -1,10 +1,8 @@
 //! Applies the notices of stopping nodes to the waits, and asks peers for those that were missed.
 
-use super::Custody;
-use super::pending::{MembersFor, Pending};
-use super::unannounced::LogsFor;
-use crate::effects::{Effect, Member, Reply, Ticket};
-use crate::protocol::{LogId, Notice, Question, Source};
+use super::{Custody, LogsFor, MembersFor, Pending};
+use crate::effects::{Effect, Member, Question, Reply, Ticket};
+use crate::protocol::{LogId, Notice, Source};
 use crate::watch::Watch;
 
 /// While a holder has been silent for this long, so many peers are asked for notices, this often.

@@ -3,11 +3,10 @@
 //! A log whose samples are all held back makes no requests, and a probe does not meet such a
 //! failure. So it would give a silent holder up in the middle of an outage.
 
-use super::Custody;
-use super::pending::Pending;
 use super::stalls::REVIEW_MS;
-use crate::effects::{Effect, Member, Reply, ShardQuestion, Ticket};
-use crate::protocol::{LogId, Outcome, Question, split_lacking};
+use super::{Custody, Pending};
+use crate::effects::{Effect, Member, Question, Reply, ShardQuestion, Ticket};
+use crate::protocol::{LogId, Outcome, split_lacking};
 use ringscrape_remote_write::LastAnswer;
 
 const PEERS_MAX: usize = 5;

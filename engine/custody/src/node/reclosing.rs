@@ -4,8 +4,7 @@
 //! answers 429. So such a fence opens on trial. If requests fail then, it is kept, and closes again
 //! for their endpoints and tenants when the holder answers.
 
-use super::pending::Pending;
-use super::{Custody, Pair, hold};
+use super::{Custody, Pair, Pending, hold};
 use crate::effects::Opening;
 use crate::fences::{PATIENCE_MS, Stage};
 use crate::protocol::split_lacking;

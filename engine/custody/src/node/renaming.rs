@@ -1,9 +1,8 @@
 //! Tells the other nodes that this disk has come back under a new name, since their fences wait for
 //! the former one.
 
-use super::Custody;
 use super::departure::AfterTell;
-use super::pending::MembersFor;
+use super::{Custody, MembersFor};
 use crate::effects::Member;
 use crate::protocol::{LogId, Notice, Source};
 

@@ -1,11 +1,10 @@
 //! Keeps a node's aggregation results in order with those in other logs, and tells which nodes have
 //! gone without ending theirs.
 
-use super::Custody;
-use super::pending::{MembersFor, Pending};
+use super::{Custody, MembersFor, Pending};
 use crate::arrivals::RECENT_MS;
-use crate::effects::{Effect, Member, Reply};
-use crate::protocol::{Notice, Question};
+use crate::effects::{Effect, Member, Question, Reply};
+use crate::protocol::Notice;
 use ringscrape_aggregation::Takeovers;
 use ringscrape_cluster::member::JobId;
 use ringscrape_cluster::{Now, PlacementKey, Timeline};

@@ -3,8 +3,7 @@
 //! A silent holder is waited for `PATIENCE_MS` after a crash, and otherwise for `SILENCE_MS_MAX`.
 //! After that it is waited for while this node cannot send either, since that delays nothing.
 
-use super::pending::Pending;
-use super::{Custody, OWN, Pair};
+use super::{Custody, OWN, Pair, Pending};
 use crate::effects::{Effect, Member, Note, Opening, Reply, ShardQuestion, ShardState};
 use crate::fences::{GONE_MS, PATIENCE_MS, Wait};
 use crate::protocol::split_lacking;

@@ -3,8 +3,7 @@
 //! Time counts only while this node could send and the holder does not advance. Opening a fence at
 //! any other time brings no sample sooner, and has the older ones refused.
 
-use super::pending::Pending;
-use super::{Custody, Log, OWN, Pair};
+use super::{Custody, Log, OWN, Pair, Pending};
 use crate::effects::{Effect, Note, Reply, ShardQuestion, ShardState};
 use crate::fences::{Holder, Stage, Wait};
 use crate::marks::time_of;

@@ -1,8 +1,7 @@
 //! Takes the handovers of other nodes, and forwards those whose targets have gone elsewhere.
 
-use super::Custody;
-use super::pending::Pending;
 use super::unclaimed::{Batch, last_owners};
+use super::{Custody, Pending};
 use crate::catalog::{Catalog, Scrapes, keys};
 use crate::effects::{Effect, Reply, ShardNews, Ticket};
 use crate::protocol::{Passage, Source};

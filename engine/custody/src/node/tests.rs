@@ -2,9 +2,9 @@
 //! simulator tests them together.
 
 use super::*;
+use crate::effects::Question;
 use crate::effects::{Member, Opening, ShardState};
 use crate::manifest::Manifest;
-use crate::protocol::Question;
 use ringscrape_config::Config;
 use ringscrape_remote_write::internal::{Asker, Awaited, EndpointQueue, QueueState};
 use ringscrape_remote_write::source::{LogSource, Next};

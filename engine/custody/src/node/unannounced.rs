@@ -5,8 +5,7 @@
 //! gate holds them back.
 
 use super::notices::AfterInherit;
-use super::pending::{AfterSave, MembersFor, Pending};
-use super::{Custody, OWN};
+use super::{AfterSave, Custody, LogsFor, MembersFor, OWN, Pending};
 use crate::arrivals::{Assigned, Peers, RECENT_MS, Unannounced};
 use crate::effects::{Effect, Member, Opening, Reply, ShardQuestion};
 use crate::fences::{Basis, Place, Targets, Wait};
@@ -15,7 +14,6 @@ use crate::protocol::{LogId, Notice, Source};
 use crate::receivers::{self, USUAL_LAG_MS};
 use ringscrape_cluster::{Now, Timeline};
 use ringscrape_remote_write::internal::EVERY_TARGET;
-use ringscrape_wal::scrape::Position;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
@@ -50,22 +48,6 @@ pub(super) enum Scope {
     All,
     /// The adopted ones among these.
     Adopted,
-}
-
-/// What a list of logs is needed for.
-#[derive(Debug)]
-pub(super) enum LogsFor {
-    Gate(Gate, Arc<[Position]>),
-    /// The same, for the adopted logs alone.
-    AdoptedGate(Gate, Arc<[Position]>),
-    /// The probation of these kept targets is over, whose gate has this number.
-    Kept(u64, Place, Vec<u64>),
-    /// These fences have waited for this node, which has crashed.
-    Crash(String, BTreeSet<(LogId, Place, Targets)>),
-    /// These guesses were made behind a partition.
-    Reunion(BTreeSet<(Place, Targets)>),
-    /// These peers need fences at the foundings of a log.
-    Newcomers(LogId, Peers, Vec<Place>),
 }
 
 /// The gate of a node that has resumed after a crash.

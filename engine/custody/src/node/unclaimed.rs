@@ -5,8 +5,7 @@
 //! peers tell which. The last scrape of one that cannot be borrowed is kept until a node that has
 //! found it becomes its owner, and that node counts the scrapes that were missed meanwhile.
 
-use super::Custody;
-use super::pending::{MembersFor, Pending};
+use super::{Custody, MembersFor, Pending};
 use crate::catalog::{Catalog, Lent, Scrapes, keys, keys_and_jobs};
 use crate::effects::{Effect, Member, Reply, ShardNews, Ticket};
 use crate::protocol::{Passage, Source};

@@ -3,8 +3,7 @@
 //! One *look* at a log's shards serves all its watchers, so their number adds little work.
 
 use super::notices::AfterInherit;
-use super::pending::Pending;
-use super::{Custody, OWN};
+use super::{Custody, OWN, Pending};
 use crate::arrivals::RECENT_MS;
 use crate::effects::{Reply, ShardQuestion, ShardState, Ticket};
 use crate::protocol::{LogId, Mark, split_lacking};

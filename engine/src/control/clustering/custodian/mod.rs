@@ -355,7 +355,7 @@ impl Custodian {
     /// Without a cluster, no other node can answer, so none is waited for.
     async fn ask(&self, node: &str, question: Question) -> Reply {
         match (&self.0.peers, question) {
-            (Some(peers), question) => wire::ask(peers, node, question).await,
+            (Some(peers), question) => polling::ask_any_release(peers, node, question).await,
             (None, question) if node == self.0.me => {
                 self.call(|custody, now| custody.answer(question, now))
                     .await

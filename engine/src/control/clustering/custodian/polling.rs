@@ -12,8 +12,16 @@ const PAUSE: (Duration, Duration) = (Duration::from_millis(100), Duration::from_
 /// Such a holder does not say whether it has a backlog. It has one if it takes longer than this.
 const USUAL_WAIT_MS: i64 = 1_500;
 
+/// Asks another node, in the way that its release understands.
+pub(super) async fn ask_any_release(peers: &GossipPeers, node: &str, question: Question) -> Reply {
+    match (ask_once(peers, node, question.clone()).await, question) {
+        (Reply::Unsupported, Question::Watch(asked)) => watch(peers, node, &asked).await,
+        (reply, _) => reply,
+    }
+}
+
 /// Asks until there is news, or for as long as a watch is kept.
-pub(super) async fn watch(peers: &GossipPeers, node: &str, watch: &Watch) -> Reply {
+async fn watch(peers: &GossipPeers, node: &str, watch: &Watch) -> Reply {
     let until = Instant::now() + Duration::from_millis(Watch::KEPT_MS);
     let mut pause = PAUSE.0;
     let mut logs = Vec::new();

@@ -38,16 +38,6 @@ fn from_wire(marks: Vec<peers::Mark>) -> Vec<Mark> {
     Vec::from_iter((marks.into_iter()).map(|peers::Mark { id, ends }| Mark { id, ends }))
 }
 
-/// Asks another node, in the way that its release understands.
-pub(super) async fn ask(peers: &GossipPeers, node: &str, question: Question) -> Reply {
-    match (ask_once(peers, node, question.clone()).await, question) {
-        (Reply::Unsupported, Question::Watch(watch)) => {
-            super::polling::watch(peers, node, &watch).await
-        }
-        (reply, _) => reply,
-    }
-}
-
 pub(super) async fn ask_once(peers: &GossipPeers, node: &str, question: Question) -> Reply {
     let to = (peers, node);
     let done = |()| Reply::Done;
