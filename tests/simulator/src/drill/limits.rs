@@ -55,7 +55,8 @@ pub enum Limit {
     CrashLoopAwaited,
     /// Results are inexact for a while, because a kill, a pause or a disk has cost a node's inputs.
     ResultsAfterCrash,
-    /// A new node founds the cluster while all others are down, so aggregation begins anew.
+    /// A new node founds the cluster while all others are down, or two nodes found one each and
+    /// scrape the same slot, so aggregation begins anew.
     FoundedAnew,
     /// Results go unsent with a lost or a full disk.
     ResultsLost,

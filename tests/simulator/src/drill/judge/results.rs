@@ -190,6 +190,13 @@ impl Drill {
         !scrape.continues && self.books.founded_anew_ms.is_some_and(is_first)
     }
 
+    /// Whether two nodes have scraped one slot, because each has founded a cluster after a restart.
+    fn are_of_rival_clusters(&self, first: &Record, second: &Record) -> bool {
+        first.node != second.node
+            && first.timestamp_ms == second.timestamp_ms
+            && self.all_stopped().contains(&second.timestamp_ms)
+    }
+
     /// Whether late discovery has a removed target scraped without a handover.
     fn is_revived(&self, scrape: &Record) -> bool {
         let removed_ms = self.world.lives[scrape.target.instance].removed_ms;
@@ -246,9 +253,10 @@ impl Drill {
         for records in by_target.values() {
             let scrapes = Vec::from_iter(records.iter().filter(|one| one.samples != 0));
             for index in 1..scrapes.len() {
+                let is_rival = self.are_of_rival_clusters(scrapes[index - 1], scrapes[index]);
                 let limit = if self.has_lost_past(scrapes[index - 1].timestamp_ms, scrapes[index]) {
                     Limit::ResultsAfterCrash
-                } else if self.is_first_of_founder(scrapes[index]) {
+                } else if is_rival || self.is_first_of_founder(scrapes[index]) {
                     Limit::FoundedAnew
                 } else if (self.is_revived(scrapes[index]) || follows_end(records, scrapes[index]))
                     && self.follows_stop(records, scrapes[index])
@@ -258,7 +266,7 @@ impl Drill {
                     continue;
                 };
                 // Each series has to be scraped again, and once more with a timestamp of its own.
-                let whole = scrapes[index..]
+                let whole = scrapes[index + usize::from(is_rival)..]
                     .iter()
                     .find(|one| one.samples & PASSING != 0);
                 let until_ms = whole.map_or(self.now_ms, |one| one.timestamp_ms + TAKEOVER_MS);
