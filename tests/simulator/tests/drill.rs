@@ -43,6 +43,8 @@ const RARE: &[u64] = &[
 ];
 
 const RARE_SHAPED: &[u64] = &[
+    7101384,   // A promise of inputs comes back to the node that has made it.
+    1077,      // Two clusters are founded after a restart of all nodes, and scrape one slot each.
     285,       // A removed target with timestamps of its own is revived on another node.
     621,       // A node that keeps crashing hands over targets that it has not scraped again.
     990,       // It reads the first scrape of a target from its log.
@@ -157,14 +159,6 @@ fn results_equal_a_plain_computation_from_the_scraped_samples() {
         drill::run_shaped,
         (1..=24).chain(RARE_SHAPED.iter().copied()),
     );
-}
-
-/// In the first, three clusters are founded at once after a restart of all nodes. In the second,
-/// new labels are in force for a second, are undone, and return.
-#[test]
-#[ignore = "aggregation gives wrong results for some seconds in both"]
-fn results_are_right_after_rival_foundings_and_undone_labels() {
-    all_pass(drill::run_shaped, [1077, 7101384]);
 }
 
 #[test]

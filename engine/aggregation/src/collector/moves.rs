@@ -295,6 +295,9 @@ impl Collector {
                 dropped_ms: None,
                 removed: None,
                 baseline: own.baseline.if_stated(),
+                // A parcel that comes back to this node has not been through its encoding.
+                plan: None,
+                slots: Box::default(),
                 ..own.clone()
             };
             let parcel = Parcel {
