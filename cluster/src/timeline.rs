@@ -175,32 +175,19 @@ impl JobTimeline<'_> {
         placement: &PlacementKey,
         now_ms: i64,
     ) -> Option<Window> {
-        let mut window = None::<Window>;
-        for (index, step) in self.steps.iter().enumerate() {
-            let owner = step.owner(config_hash, placement);
-            let is_mine = owner.is_some() && owner == step.me;
-            match (&mut window, is_mine) {
-                (None, true) => {
-                    window = Some(Window {
-                        from_ms: if index == 0 { i64::MIN } else { step.from_ms },
-                        until_ms: None,
-                        after: None,
-                    });
-                }
-                (Some(open), false) => {
-                    // A window that ended before now does not count.
-                    if step.from_ms <= now_ms {
-                        window = None;
-                    } else {
-                        open.until_ms = Some(step.from_ms);
-                        open.after = step.name(owner);
-                        return window;
-                    }
-                }
-                _ => {}
-            }
-        }
-        window
+        let owner = |step: &JobStep<'_>| step.owner(config_hash, placement);
+        let is_mine = |step: &JobStep<'_>| step.me.is_some() && owner(step) == step.me;
+        // Most targets belong to others, and need no look at past views.
+        let begun = self.steps.partition_point(|step| step.from_ms <= now_ms);
+        let current = begun.saturating_sub(1);
+        let first = current + self.steps[current..].iter().position(is_mine)?;
+        let before = self.steps[..first].iter().rposition(|step| !is_mine(step));
+        let end = self.steps[first + 1..].iter().find(|step| !is_mine(step));
+        Some(Window {
+            from_ms: before.map_or(i64::MIN, |index| self.steps[index + 1].from_ms),
+            until_ms: end.map(|step| step.from_ms),
+            after: end.and_then(|step| step.name(owner(step))),
+        })
     }
 }
 

@@ -1,14 +1,16 @@
 //! A view: the members that are active at one time, and the owner that they give each target.
 
 mod interim;
+mod owners;
 
 use crate::key::TargetKey;
 pub use crate::member::Active;
 use crate::member::{HeavyTarget, JobId, JobVersion};
 pub use crate::placement::ZoneFit;
-use crate::placement::{Costs, Group, NOBODY};
+use crate::placement::{Group, NOBODY};
 use crate::placement_key::PlacementKey;
 use interim::{CrashInterim, OwnersBeforeCrash};
+use owners::Owners;
 use std::collections::HashMap;
 use std::ops::Range;
 use std::sync::{Arc, OnceLock};
@@ -37,10 +39,9 @@ pub struct JobRing {
     pub others: u32,
     /// The hashes of other settings that give the same targets, and so are in force too.
     alike: Vec<u64>,
-    group: Arc<Group>,
-    /// For each target so expensive that its owner is chosen by load rather than by the hash ring:
-    /// the owner, by target key. `NOBODY` if no member has room.
-    heavy: Arc<HashMap<u64, u32>>,
+    owners: Arc<Owners>,
+    /// The job's index in `owners`.
+    index: usize,
     /// The targets' owners before a crash. Set until targets are rebalanced, since survivors keep
     /// their targets until then.
     pub(crate) former: Option<Arc<OwnersBeforeCrash>>,
@@ -76,6 +77,16 @@ pub enum PlacedBy {
 }
 
 impl JobRing {
+    #[inline(always)]
+    fn group(&self) -> &Group {
+        &self.owners.of_job(self.index).group
+    }
+
+    #[inline(always)]
+    fn heavy(&self) -> &HashMap<u64, u32> {
+        &self.owners.of_job(self.index).heavy
+    }
+
     /// Whether members with these settings scrape the job.
     #[doc(hidden)]
     pub fn is_in_force(&self, config_hash: u64) -> bool {
@@ -118,7 +129,7 @@ impl JobRing {
     fn former_of(&self, placement: &PlacementKey) -> Option<&OwnersBeforeCrash> {
         let last = placement.replica.count.saturating_sub(1);
         let former = self.former.as_deref();
-        former.filter(|_| last == 0 || self.group.has_member_for(last))
+        former.filter(|_| last == 0 || self.group().has_member_for(last))
     }
 
     /// The first member after the target's position on the job's hash ring for which `is_free` is
@@ -128,7 +139,7 @@ impl JobRing {
         placement: &PlacementKey,
         is_free: impl Fn(&u32) -> bool,
     ) -> Option<u32> {
-        self.group.next(placement, is_free)
+        self.group().next(placement, is_free)
     }
 
     /// An owner that is not among `taken`, the owners of the other replicas.
@@ -141,7 +152,7 @@ impl JobRing {
                 let mut rooms = placement.siblings().filter_map(|one| self.find_anew(&one));
                 let is_free = |owner: &u32| *owner != NOBODY && !taken.contains(owner);
                 let free = rooms.find(is_free);
-                free.or_else(|| self.group.owner(placement, taken))
+                free.or_else(|| self.group().owner(placement, taken))
             }
             owner => owner,
         }
@@ -150,11 +161,12 @@ impl JobRing {
     /// The owner by normal placement, ignoring who had the target before a crash.
     #[inline(always)] // Asked for each target after each change of the cluster.
     fn find_anew(&self, placement: &PlacementKey) -> Option<u32> {
-        if let Some(owner) = self.heavy.get(&placement.key.0) {
+        let owners = self.owners.of_job(self.index);
+        if let Some(owner) = owners.heavy.get(&placement.key.0) {
             return Some(*owner);
         }
         if placement.replica.count < 2 {
-            return self.group.owner(placement, &[]);
+            return owners.group.owner(placement, &[]);
         }
         self.find_replica(placement)
     }
@@ -165,8 +177,8 @@ impl JobRing {
         if self.is_spare(placement) {
             return None;
         }
-        let of_cost = |placement: &PlacementKey| self.heavy.get(&placement.key.0).copied();
-        let next = |placement: &PlacementKey, taken: &[u32]| self.group.owner(placement, taken);
+        let of_cost = |placement: &PlacementKey| self.heavy().get(&placement.key.0).copied();
+        let next = |placement: &PlacementKey, taken: &[u32]| self.group().owner(placement, taken);
         in_turn(placement, of_cost, next)
     }
 
@@ -183,12 +195,12 @@ impl JobRing {
             PlacedBy::Budget
         } else if self.is_heavy(placement.key) {
             PlacedBy::Cost
-        } else if self.group.is_level() {
+        } else if self.group().is_level() {
             PlacedBy::Level
         } else {
             PlacedBy::Ring
         };
-        let fit = |owner| self.group.zone_fit(owner, placement.zone);
+        let fit = |owner| self.group().zone_fit(owner, placement.zone);
         let zone = owner.map_or(ZoneFit::Any, fit);
         Place { owner, by, zone }
     }
@@ -200,13 +212,13 @@ impl JobRing {
 
     /// Whether a replica has no owner because the job has fewer members than replicas.
     pub fn is_spare(&self, placement: &PlacementKey) -> bool {
-        placement.replica.index > 0 && !self.group.has_member_for(placement.replica.index)
+        placement.replica.index > 0 && !self.group().has_member_for(placement.replica.index)
     }
 
     /// Whether a target is so expensive that its owner is chosen by load rather than by the hash
     /// ring.
     pub fn is_heavy(&self, key: TargetKey) -> bool {
-        self.heavy.contains_key(&key.0)
+        self.heavy().contains_key(&key.0)
     }
 }
 
@@ -326,7 +338,7 @@ pub(crate) fn jobs_of(
     let mut lists: Vec<&[JobVersion]> = members.iter().map(|one| &*one.stage.jobs).collect();
     // Most jobs are scraped by the same members, and share one ring.
     let mut groups = HashMap::<Vec<u32>, usize>::new();
-    let mut all_groups = Vec::<Group>::new();
+    let mut all_groups = Vec::new();
     let mut agreed = Vec::new();
     // A member without a layout is of an earlier release, and all must find the owners as it does.
     let layout = |one: &Active| {
@@ -370,39 +382,27 @@ pub(crate) fn jobs_of(
         let group = match groups.get(&indexes) {
             Some(group) => *group,
             None => {
-                all_groups.push(Group::new(members, &indexes));
+                all_groups.push(indexes.clone());
                 groups.insert(indexes.clone(), all_groups.len() - 1);
                 all_groups.len() - 1
             }
         };
         agreed.push((job, (config_hash, alike), others, group));
     }
-    let mut heavy = HashMap::new();
-    if let Some(costs) = Costs::new(members) {
-        let group_of: HashMap<JobId, usize> = agreed
-            .iter()
-            .map(|(job, _, _, group)| (*job, *group))
-            .collect();
-        let group_of = |job| Some(&all_groups[*group_of.get(&job)?]);
-        let (owners, loads) = costs.place(members, group_of);
-        heavy = owners;
-        for group in &mut all_groups {
-            costs.fill(group, &loads);
-        }
-    }
-    let groups: Vec<Arc<Group>> = all_groups.into_iter().map(Arc::new).collect();
-    let job_ring = |(job, (config_hash, alike), others, group): (JobId, _, u32, usize)| {
+    let jobs = agreed.iter().map(|(job, _, _, group)| (*job, *group));
+    let owners = Arc::new(Owners::new(members, all_groups, jobs.collect()));
+    let job_ring = |(index, (job, (config_hash, alike), others, _))| {
         let of_job = JobRing {
             config_hash,
             others,
             alike,
-            group: groups[group].clone(),
-            heavy: heavy.remove(&job).unwrap_or_default().into(),
+            owners: owners.clone(),
+            index,
             former: None,
         };
         (job, of_job)
     };
-    agreed.into_iter().map(job_ring).collect()
+    agreed.into_iter().enumerate().map(job_ring).collect()
 }
 
 /// The settings hashes outside the range `most` of those members whose layout occurs within it.

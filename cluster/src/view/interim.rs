@@ -102,3 +102,24 @@ impl OwnersBeforeCrash {
         now.filter(|now| *now != NOBODY)
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::fixtures::{JOB, active};
+    use crate::key::TargetKey;
+
+    #[test]
+    fn the_survivors_need_no_ring_before_the_rebalancing() {
+        let view = |names: &[&str]| {
+            let members = names.iter().map(|name| active(name, "", 1, Vec::new()));
+            Arc::new(View::new(members.collect()))
+        };
+        let anew = view(&["a", "b"]);
+        let interim = View::after_deaths(anew.clone(), view(&["a", "b", "c"]));
+        for key in (0..100).map(|n| TargetKey::new("job", &n.to_string(), [])) {
+            assert!(matches!(interim.owner(JOB, key), Some("a" | "b")));
+        }
+        assert!(!anew.job(JOB).unwrap().owners.are_placed());
+    }
+}
