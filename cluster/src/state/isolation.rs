@@ -415,9 +415,15 @@ impl State {
         } else {
             RETRY_MS
         };
+        // In a large cluster the pauses double, or all would keep asking each slow or dead peer.
+        let pause_ms_max = match self.is_large() {
+            true => 2 * self.own.detection_ms,
+            false => 0,
+        };
         let address = |name: Arc<str>| {
-            let peer = self.peers.get(&name);
-            let may = peer.is_none_or(|peer| peer.may_be_asked(retry_ms, now));
+            let may = self.peers.get(&name).is_none_or(|peer| {
+                peer.may_be_asked(retry_ms.max(peer.ignored_ms().min(pause_ms_max)), now)
+            });
             let member = self.table.member(&name).filter(|_| may)?;
             Some((name, member.gossip_address))
         };

@@ -215,6 +215,12 @@ impl Peer {
         asked_ms.is_none_or(|asked_ms| now.monotonic_ms.saturating_sub(asked_ms) >= retry_ms)
     }
 
+    /// For how long the peer had not answered when it was last asked.
+    pub(super) fn ignored_ms(&self) -> u64 {
+        let times = self.asked_ms.zip(self.unanswered_ms);
+        times.map_or(0, |(last_ms, first_ms)| last_ms.saturating_sub(first_ms))
+    }
+
     /// Whether a request to the peer is still pending.
     pub(super) fn is_being_asked(&self, patience_ms: u64, now: Now) -> bool {
         let heard_ms = self.contact.map_or(0, |at| at.monotonic_ms);

@@ -237,3 +237,15 @@ fn the_smaller_side_of_many_takes_over_nothing() {
     assert_eq!(network.active().len(), 44);
     assert!(large.iter().all(|index| network.deaths(*index).is_empty()));
 }
+
+#[test]
+fn silent_members_of_a_large_cluster_are_asked_ever_less_often() {
+    let mut network = Network::cluster(6, 44);
+    (4..44).for_each(|index| network.kill(index));
+    network.run(20_000);
+    assert!(network.has_event(0, |event| *event == Event::Isolated(true)));
+    let before = network.sent;
+    network.run(8_000);
+    // Each of the four survivors asks each of the others every four seconds.
+    assert!((160..500).contains(&(network.sent - before)));
+}

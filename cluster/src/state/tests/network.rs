@@ -32,7 +32,8 @@ pub(super) struct Network {
     pub(super) cut: BTreeSet<(usize, usize)>,
     rng: StdRng,
     messages: BTreeMap<(u64, u64), Message>,
-    sent: u64,
+    /// The number of messages so far.
+    pub(super) sent: u64,
     /// The nodes that performed each scrape, by target key and scheduled time.
     pub(super) scrapes: BTreeMap<(u64, i64), Vec<usize>>,
 }
