@@ -13,9 +13,9 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 /// Younger samples are no backlog, and nobody waits at a store that has taken such samples.
 pub(super) const CURRENT_MS: i64 = 5 * 60_000;
-const LEAD_MS: i64 = 15 * 60_000;
+pub(super) const LEAD_MS: i64 = 15 * 60_000;
 /// A limit moves by this much at once, so that scrapes can still be merged into large requests.
-const STRIDE_MS: i64 = 5 * 60_000;
+pub(super) const STRIDE_MS: i64 = 5 * 60_000;
 /// Waiting cannot save what is this much older than the newest sample in Prometheus.
 const OVERTAKEN_MS: i64 = 60 * 60_000;
 pub(super) const TRY_MS: u64 = 1_000;

@@ -9,6 +9,7 @@
 //! of a target in order, however fences overlap.
 
 use super::fences::Gate;
+use super::pushed_backlog::backlog_ms;
 use crate::read::source::{LogSource, Next};
 use ringscrape_wal::outline::Outline;
 use ringscrape_wal::scrape::Position;
@@ -27,6 +28,8 @@ pub(super) struct Record {
     pub(super) target: u64,
     pub(super) position: Position,
     pub(super) timestamp_ms: i64,
+    /// The time of its samples, if it is part of a pushed backlog. An outline does not tell that.
+    pub(super) backlog_ms: Option<i64>,
 }
 
 impl Record {
@@ -35,6 +38,7 @@ impl Record {
             target: entry.scrape.target.key,
             position: entry.position,
             timestamp_ms: entry.scrape.timestamp_ms,
+            backlog_ms: backlog_ms(&entry.scrape),
         }
     }
 
@@ -43,6 +47,7 @@ impl Record {
             target: outline.target.key,
             position: outline.position,
             timestamp_ms: outline.timestamp_ms,
+            backlog_ms: None,
         }
     }
 }
@@ -134,11 +139,12 @@ impl Lanes {
     /// Whether a record that has been taken stays in the log after all. The lane of a held target
     /// has it then, which begins here if the target `is_held`.
     #[inline]
-    pub(super) fn holds(&mut self, record: Record, is_held: bool) -> bool {
+    pub(super) fn holds(&mut self, record: Record, is_held: impl FnOnce() -> bool) -> bool {
         let first = self.held.get(&record.target);
         if first.is_some_and(|first| first.position <= record.position) {
             return true;
         }
+        let is_held = is_held();
         if is_held {
             self.held.insert(record.target, record);
             self.free().for_each(|lane| lane.leave_out(record.target));

@@ -13,7 +13,7 @@
 //!
 //! `lanes` say which records the reader takes, and `fences` which have to wait. A `stream` has the
 //! lanes and batches of one tenant in one range of the log, and `endpoint` runs all streams.
-//! `fronts` and `step` keep a backlog from running ahead of those of other queues.
+//! `fronts`, `step` and `pushed_backlog` keep a backlog from running ahead of other queues.
 //!
 //! A batch is full at `samples_per_send_max` samples or near 4 MB uncompressed. Otherwise it closes
 //! `batch_send_deadline_ms` after its first sample, or after 200 ms if it holds 64 KiB or the rest
@@ -38,6 +38,7 @@ mod lanes;
 mod notice;
 pub(crate) mod outgoing;
 pub(crate) mod progress;
+mod pushed_backlog;
 mod rate;
 mod read_point;
 mod reader;

@@ -16,6 +16,7 @@ use super::step::Step;
 use crate::compress::request::Message;
 use crate::read::ahead::ReadAhead;
 use crate::read::source::{LogSource, Next};
+use ringscrape_wal::definition::Route;
 use ringscrape_wal::outline::Outline;
 use ringscrape_wal::scrape::{Position, Scrape};
 use ringscrape_wal::tail::Entry;
@@ -63,8 +64,10 @@ impl Downstream<'_, '_> {
     }
 
     /// Whether this record stays in the log because its target is held.
-    fn holds(&self, lanes: &mut Lanes, record: Record) -> bool {
-        lanes.holds(record, self.sender.flow().holds_back(record.target))
+    fn holds(&mut self, lanes: &mut Lanes, record: Record) -> bool {
+        lanes.holds(record, || {
+            self.sender.flow().holds_back(record.target) || self.step.pushed.holds(record)
+        })
     }
 
     fn add(&mut self, entry: &Entry, taken: u32) -> (ReadPoint, u32) {
@@ -139,6 +142,7 @@ impl Reader {
             if !is_due
                 && !self.ahead.is_empty()
                 && let Some(outline) = source.outline(None, self.read.position())
+                && !outline.route.has(Route::PUSHED)
             {
                 // Its record's bytes have been read and verified, but not decoded.
                 samples_left = samples_left.saturating_sub(outline.samples / 64);

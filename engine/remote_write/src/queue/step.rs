@@ -1,5 +1,7 @@
 //! Stops a stream at the records that are too far ahead of the receiver's other queues.
 
+use super::pushed_backlog::PushedBacklog;
+
 const NEAR_MS: i64 = 10 * 60_000;
 /// The age that is assumed of a backlog that has not been opened yet.
 const BACKLOG_MS_MAX: i64 = 30 * 24 * 3_600_000;
@@ -21,6 +23,7 @@ pub(super) struct Step {
     /// The highest `admitted_ms` that any queue of this receiver and tenant had when the receiver
     /// took samples from it. It rises while other queues pass.
     pub(super) newest_taken_ms: i64,
+    pub(super) pushed: PushedBacklog,
 }
 
 /// A sender's side of trying whether the receiver works. A record that is far ahead of the other

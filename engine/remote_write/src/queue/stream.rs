@@ -46,7 +46,9 @@ impl Pipeline {
             step,
             now,
         });
-        let is_complete = filled == Filled::Ahead && !batcher.open().is_empty();
+        let must_wait = filled == Filled::Ahead
+            || filled == Filled::AtEnd && step.pushed.waits_at_ms().is_some();
+        let is_complete = must_wait && !batcher.open().is_empty();
         if is_complete || batcher.is_due(filled == Filled::AtEnd, now) {
             batcher.close(sender, now, &mut out);
         }
@@ -252,6 +254,22 @@ impl Stream {
             .min()
     }
 
+    /// Like `oldest_pending_ms`, with the pushed backlogs that wait for others.
+    pub(super) fn lags_since_ms(&self) -> Option<i64> {
+        let pushed_ms = self.step.pushed.oldest_arrival_ms();
+        pushed_ms.into_iter().chain(self.oldest_pending_ms()).min()
+    }
+
+    /// The position of the oldest unacknowledged record, if the targets that are left behind do not
+    /// count.
+    pub(super) fn awaited_from(&self, dealt: Position) -> Position {
+        let is_left = |key| self.sending().is_left_behind(key);
+        let places = self.unfenced_places().chain(self.lanes.places(true));
+        let awaited = places.filter(|(target, _)| !target.is_some_and(is_left));
+        let positions = awaited.map(|(_, position)| position);
+        positions.fold(self.head(dealt), Position::min)
+    }
+
     /// The time of the oldest record for which other queues are to wait. Those at fences count,
     /// because a fence opens only some time after the older samples have been sent. So do held
     /// targets, until `fronts` gives them up.
@@ -291,6 +309,20 @@ impl Stream {
             && (oldest.into_iter().chain(self.lanes.behind())).any(|at| at < first.position)
         {
             self.put_back();
+            self.wake();
+        }
+    }
+
+    /// See `PushedBacklog::take_front_ms`.
+    pub(super) fn take_pushed_front_ms(&mut self) -> Option<i64> {
+        let unsent = self.oldest_taken().into_iter().chain(self.lanes.behind());
+        self.step.pushed.take_front_ms(unsent.min())
+    }
+
+    /// See `PushedBacklog::set_limit`.
+    pub(super) fn set_pushed_limit(&mut self, until_ms: Option<i64>) {
+        for target in self.step.pushed.set_limit(until_ms) {
+            self.lanes.free_target(target);
             self.wake();
         }
     }

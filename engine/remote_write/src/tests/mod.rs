@@ -29,6 +29,7 @@ mod partial;
 mod plain;
 mod post;
 mod pushed;
+mod pushed_backlog;
 mod queue;
 mod refusals;
 mod replicas;

@@ -260,7 +260,8 @@ impl EndpointQueue {
             false => stream.is_along && stream.lanes.free_take(record, gate),
         };
         let is_begun = stream.inbox.read.samples_taken_of(record.position) > 0;
-        let is_held = stream.sending().holds_back(record.target);
+        let is_held =
+            || stream.batches.closed.holds_back(record.target) || stream.step.pushed.holds(record);
         if !is_taken || (!is_begun && stream.lanes.holds(record, is_held)) {
             return;
         } else if !is_routable {
@@ -314,10 +315,10 @@ impl EndpointQueue {
         cursor: (Position, Position),
         now: Now,
     ) -> usize {
-        let tenant = Tenant::new(seat, self.new_stream(cursor, now), now.monotonic_ms);
+        let mut tenant = Tenant::new(seat, self.new_stream(cursor, now), now.monotonic_ms);
+        self.in_step.add(&mut tenant.streams[0]);
         (self.dealer.indexes).insert(tenant.id.clone(), self.tenants.len());
         self.tenants.push(tenant);
-        self.in_step.look_at_ms = 0;
         self.tenants.len() - 1
     }
 

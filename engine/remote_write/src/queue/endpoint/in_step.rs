@@ -2,8 +2,9 @@
 
 use super::EndpointQueue;
 use crate::queue::Now;
-use crate::queue::fronts::{CURRENT_MS, Fronts, Member};
+use crate::queue::fronts::{CURRENT_MS, Fronts, Limit, Member, Stores};
 use crate::queue::retry::CONFIG_FAULT_PAUSE_MS;
+use crate::queue::stream::Stream;
 use ringscrape_model::settings::Endpoint;
 use std::hash::Hash;
 use xxhash_rust::xxh3::{Xxh3, xxh3_64_with_seed};
@@ -23,7 +24,7 @@ pub(super) struct InStep {
     receiver: u64,
     /// No unsent record was older than this when the queue was made.
     begin_ms: i64,
-    pub(super) look_at_ms: u64,
+    look_at_ms: u64,
     /// Whether the queue has a front to tell, or a limit to follow.
     is_involved: bool,
 }
@@ -41,12 +42,51 @@ fn receiver_of(endpoint: &Endpoint) -> u64 {
     hasher.digest()
 }
 
+/// The key under which a store has the fronts of pushed backlogs.
+fn pushed_key(key: u64) -> u64 {
+    !key
+}
+
+/// Like `keep_step`, for a stream's pushed backlog. Returns its limit, if it has a backlog.
+fn keep_pushed_in_step(
+    stream: &mut Stream,
+    stores: &mut Stores,
+    (own, key): ((u64, bool), u64),
+    patience_ms: u64,
+    now: Now,
+) -> Option<Limit> {
+    let front_ms = stream.take_pushed_front_ms();
+    let newest_ms = stores.note_taken(key, stream.step.pushed.newest_taken_ms, now);
+    let is_current = now.unix_ms.saturating_sub(newest_ms) <= CURRENT_MS;
+    stores.tell(own, key, front_ms.filter(|_| !is_current), now);
+    let limit = stores.limit((key, key), patience_ms, now);
+    let until_ms = match (limit, stream.step.pushed.waits_at_ms()) {
+        (Some(limit), Some(at_ms)) if limit.may_try => {
+            let has_tried = stream.step.pushed.is_beyond(limit.until_ms);
+            Some(limit.until_ms.max(if has_tried { 0 } else { at_ms }))
+        }
+        (Some(limit), _) => Some(limit.until_ms),
+        // The first samples of the next backlog set its limit.
+        (None, _) => (front_ms.is_none() && !is_current).then_some(i64::MAX),
+    };
+    stream.set_pushed_limit(until_ms);
+    front_ms.and(limit)
+}
+
 impl InStep {
+    /// Prepares the stream of a new tenant, which gets records before the next look.
+    pub(super) fn add(&mut self, stream: &mut Stream) {
+        stream.set_pushed_limit(self.member.as_ref().map(|_| i64::MAX));
+        self.look_at_ms = 0;
+    }
+
     /// Ends the front of a tenant that the queue forgets. Others would go on waiting for it.
     pub(super) fn withdraw(&self, tenant: &str, now: Now) {
         if let Some(member) = &self.member {
             let key = xxh3_64_with_seed(tenant.as_bytes(), self.receiver);
-            (member.fronts.lock()).tell((member.id, false), key, None, now);
+            for key in [key, pushed_key(key)] {
+                (member.fronts.lock()).tell((member.id, false), key, None, now);
+            }
         }
     }
 }
@@ -68,24 +108,34 @@ impl EndpointQueue {
     pub(super) fn follow_receiver(&mut self, now: Now) {
         let has_moved = self.in_step.receiver != receiver_of(&self.options.endpoint);
         if let Some(member) = self.in_step.member.take_if(|_| has_moved) {
-            (self.tenants.iter_mut()).for_each(|one| one.streams[0].step.newest_taken_ms = 0);
+            for step in self.tenants.iter_mut().map(|one| &mut one.streams[0].step) {
+                step.newest_taken_ms = 0;
+                step.pushed.forget_taken();
+            }
             self.join(&member.fronts, self.in_step.begin_ms, now);
         }
     }
 
     /// Whether a record waits for slower queues.
     pub fn waits_for_others(&self) -> bool {
-        self.streams().any(|one| one.step.waits_at_ms.is_some())
+        let mut steps = self.streams().map(|one| &one.step);
+        steps.any(|step| step.waits_at_ms.or(step.pushed.waits_at_ms()).is_some())
     }
 
     /// When the queue has to be polled for the sake of `keep_step`.
     pub(super) fn step_due_ms(&self) -> Option<u64> {
-        self.in_step.is_involved.then_some(self.in_step.look_at_ms)
+        let due_ms = self.in_step.is_involved.then_some(self.in_step.look_at_ms);
+        self.has_new_front().then_some(0).or(due_ms)
+    }
+
+    fn has_new_front(&self) -> bool {
+        self.streams().any(|one| one.step.pushed.has_news)
     }
 
     /// Tells the fronts and learns the limits, if that is due. Each poll does it.
     pub fn keep_step(&mut self, now: Now) {
-        let is_due = now.monotonic_ms >= self.in_step.look_at_ms || self.is_flushing;
+        let is_due =
+            now.monotonic_ms >= self.in_step.look_at_ms || self.is_flushing || self.has_new_front();
         let Some(member) = self.in_step.member.as_ref().filter(|_| is_due) else {
             return;
         };
@@ -107,8 +157,12 @@ impl EndpointQueue {
             stream.step.newest_taken_ms = stores.note_taken(key, stream.step.newest_taken_ms, now);
             let limit = stores.limit((receiver, key), patience_ms, now);
             stream.set_limit(limit);
-            let own_ms = limit.map(|one| [STANDING_MS, MOVING_MS][usize::from(one.is_moving)]);
-            let all = [pause_ms, own_ms, front_ms.map(|_| FREE_MS)];
+            let of_pushes = (own, pushed_key(key));
+            let pushed = keep_pushed_in_step(stream, &mut stores, of_pushes, patience_ms, now);
+            let [own_ms, pushed_ms] = [limit, pushed]
+                .map(|limit| limit.map(|one| [STANDING_MS, MOVING_MS][usize::from(one.is_moving)]));
+            let has_front = front_ms.is_some() || stream.step.pushed.has_front();
+            let all = [pause_ms, own_ms, pushed_ms, has_front.then_some(FREE_MS)];
             pause_ms = all.into_iter().flatten().min();
         }
         let work_ms = (self.tenants.len() / TENANTS_PER_MS) as u64;

@@ -314,7 +314,10 @@ impl EndpointQueue {
                 sender.on_result(id, result, elapsed_us, now);
             });
             let taken_ms = match self.pipeline.sender.counted().samples_sent > sent {
-                true => stream.step.admitted_ms,
+                true => {
+                    stream.step.pushed.note_taken();
+                    stream.step.admitted_ms
+                }
                 false => std::mem::take(&mut stream.batches.closed.tries.taken_ms),
             };
             stream.step.newest_taken_ms = stream.step.newest_taken_ms.max(taken_ms);

@@ -1,6 +1,6 @@
 //! Sums up a queue's streams for the shard, for other nodes, and for the metrics and the pages.
 
-use super::tenant::Tenant;
+use super::tenant::{Tenant, tenant_of};
 use super::{Asker, EndpointQueue};
 use crate::queue::batcher::OpenBatch;
 use crate::queue::routing_reports::{Event, Order, RoutingStats, TenantStats, Unroutable};
@@ -8,6 +8,7 @@ use crate::queue::stats::{LastAnswer, QueueStats};
 use crate::queue::stream::Stream;
 use crate::queue::{Notice, Now, RefusedSeries};
 use ahash::AHashMap;
+use ringscrape_wal::definition::Target;
 use ringscrape_wal::scrape::Position;
 use std::cell::LazyCell;
 use std::collections::BTreeSet;
@@ -90,6 +91,18 @@ impl EndpointQueue {
         })
     }
 
+    /// Where the backlog begins that a new record of this target would have to wait for. That of
+    /// other tenants is no part of it, and neither are the targets that are left behind.
+    pub fn backlog_from(&self, target: &Target) -> Position {
+        let index = match &self.routing.tenants {
+            Some(all) => self.dealer.indexes.get(tenant_of(&all.label, target)),
+            None => Some(&0),
+        };
+        let streams = index.into_iter().flat_map(|at| &self.tenants[*at].streams);
+        let starts = streams.map(|stream| stream.awaited_from(self.dealer.head));
+        starts.min().unwrap_or(self.dealer.head)
+    }
+
     /// Whether a tenant has samples, and the receiver has taken none of it from this queue.
     pub fn awaits_first_success(&self) -> bool {
         let mut first = self.tenants.iter().map(|one| &one.streams[0]);
@@ -163,8 +176,7 @@ impl EndpointQueue {
     pub fn stats(&self) -> QueueStats {
         let mut stats = self.pipeline.sender.stats();
         stats.requests_in_flight = self.requests_in_flight();
-        stats.timestamp_ms_oldest_pending =
-            self.streams().filter_map(Stream::oldest_pending_ms).min();
+        stats.timestamp_ms_oldest_pending = self.streams().filter_map(Stream::lags_since_ms).min();
         for stream in self.streams() {
             stream.sending().add_to(&mut stats);
             let open = stream.open().map_or(0, OpenBatch::samples);
@@ -225,7 +237,7 @@ impl EndpointQueue {
         let oldest_ms = tenant
             .streams
             .iter()
-            .filter_map(Stream::oldest_pending_ms)
+            .filter_map(Stream::lags_since_ms)
             .min();
         let lag_ms = oldest_ms.map_or(0, |at_ms| now.unix_ms.saturating_sub(at_ms));
         TenantStats {

@@ -146,6 +146,11 @@ impl Flow {
         self.window.is_late(target)
     }
 
+    /// Whether the target is held although other requests pass.
+    pub(crate) fn is_left_behind(&self, target: u64) -> bool {
+        self.window.is_left_behind(target)
+    }
+
     pub(crate) fn late(&self) -> impl ExactSizeIterator<Item = u64> {
         self.window.late()
     }

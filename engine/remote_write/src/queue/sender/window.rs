@@ -102,6 +102,10 @@ impl Window {
         self.late.contains_key(&target)
     }
 
+    pub(super) fn is_left_behind(&self, target: u64) -> bool {
+        self.late.get(&target) == Some(&Standing::LeftBehind)
+    }
+
     pub(super) fn late(&self) -> impl ExactSizeIterator<Item = u64> {
         self.late.keys().copied()
     }
