@@ -494,6 +494,9 @@ paths:
     post:
       operationId: write
       summary: Takes remote write 1.0 or 2.0, with --web.enable-remote-write-receiver.
+      description: As in vmagent, /api/v1/push does the same, and both paths also have the prefix /prometheus.
+      parameters:
+      - {name: extra_label, in: query, description: 'NAME=VALUE, which all series get. It may be repeated.', schema: {type: string}}
       responses:
         '204': {description: The samples are in the WAL.}
         default: {$ref: '#/components/responses/Error'}

@@ -2,6 +2,7 @@
 
 mod load;
 mod senders;
+mod sharing;
 
 use std::collections::BTreeMap;
 use std::io::{Read, Write};
@@ -266,7 +267,8 @@ fn histograms_exemplars_and_metadata_of_version_1_arrive_by_both_versions() {
     );
     let config = format!(
         "remote_write:\n- {{url: '{url}/1', {keys}}}\n- {{url: '{url}/2', {keys}, {v2}}}\n\
-         - {{url: '{url}/tenant', {keys}, tenant: {{label: team, default: shared}}}}"
+         - {{url: '{url}/tenant', {keys}, tenant: {{label: team, default: shared}}}}\n\
+         - {{url: '{url}/tenant2', {keys}, {v2}, tenant: {{label: team, default: shared}}}}"
     );
     let relay = start(&config, &["--shards=2"]);
     let (name, histogram) = (
@@ -311,13 +313,15 @@ fn histograms_exemplars_and_metadata_of_version_1_arrive_by_both_versions() {
                 .series
                 .iter()
                 .any(|one| one.encoded_histograms[0].0 == histogram && one.exemplars.len() == 1)
-        }) && has("/2", &|body| {
-            let request = write_request_v2::decode(body).unwrap();
-            request.series.iter().any(|one| {
-                one.metadata
-                    .is_some_and(|it| request.symbol(it.1) == "help")
-                    && one.histograms.len() == 1
-                    && one.exemplars.len() == 1
+        }) && ["/2", "/tenant2"].iter().all(|path| {
+            has(path, &|body| {
+                let request = write_request_v2::decode(body).unwrap();
+                request.series.iter().any(|one| {
+                    one.metadata
+                        .is_some_and(|it| request.symbol(it.1) == "help")
+                        && one.histograms.len() == 1
+                        && one.exemplars.len() == 1
+                })
             })
         })
     });

@@ -54,7 +54,8 @@ pub fn router_with(
         sites,
         inspector,
     };
-    monitoring_routes()
+    let with_push = |router: Router<_>, path| router.route(path, any(push::write));
+    (push::PATHS.into_iter().fold(monitoring_routes(), with_push))
         // vmagent's names for the probes.
         .route("/health", get(healthy))
         .route("/ready", get(ready))
@@ -74,7 +75,6 @@ pub fn router_with(
         .route("/api/v1/status/flags", get(status::flags))
         .route("/api/v1/status/runtimeinfo", get(status::runtime_info))
         .route("/api/v1/pushes", get(push::show))
-        .route("/api/v1/write", any(push::write))
         .route("/version", get(version))
         .merge(cluster::routes())
         .merge(configs::routes())

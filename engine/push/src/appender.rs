@@ -3,10 +3,9 @@
 //! A sender repeats a request whose answer was lost, or which another shard has refused. Its
 //! records are not appended twice, because a receiver may refuse the copies as out of order.
 
-use crate::Refusal;
+use crate::{Backlogs, Refusal};
 use ahash::AHashMap;
-use ringscrape_wal::caps::{Cap, CapUse, WARN_RATIO};
-use ringscrape_wal::definition::{Id, Route, Target};
+use ringscrape_wal::definition::{Id, Target};
 use ringscrape_wal::log::ShardLog;
 use ringscrape_wal::scrape::{Position, Scrape};
 use std::collections::VecDeque;
@@ -17,8 +16,8 @@ const TURN_SAMPLES: usize = 4_096;
 /// The work for a record in samples, and the bytes of labels that are as much work as one.
 const SAMPLE_BYTES: usize = 256;
 const RECORD_SAMPLES: usize = 32;
-/// Pushes leave the rest of a size limit to scrapes, which cannot be retried.
-const BYTES_RATIO_MAX: f64 = 0.5;
+/// The pause between two segments that are closed because a push is refused.
+const CLOSE_MS: u64 = 60_000;
 /// A request is remembered for at least this long, or for this many later ones.
 const REMEMBERED_MS: u64 = 150_000;
 const REMEMBERED_MAX: usize = 28_000;
@@ -47,7 +46,8 @@ pub struct Appender<T> {
     /// For the newer and the older requests, how many records have been appended.
     appended: [AHashMap<u128, usize>; 2],
     turned_ms: i64,
-    is_near_limit: bool,
+    /// When a refusal has last closed a segment.
+    closed_ms: i64,
     /// The targets for which the log keeps state, and their number after the last sweep.
     targets: AHashMap<Id, Weak<Target>>,
     targets_swept: usize,
@@ -65,7 +65,7 @@ impl<T> Appender<T> {
             losses: 0,
             appended: Default::default(),
             turned_ms: 0,
-            is_near_limit: false,
+            closed_ms: 0,
             targets: AHashMap::new(),
             targets_swept: 0,
         }
@@ -96,11 +96,12 @@ impl<T> Appender<T> {
         !self.targets.is_empty()
     }
 
-    /// Appends some records. `adopted_bytes` of the size limit are taken by other nodes' logs.
+    /// Appends some records.
     pub fn advance(
         &mut self,
         log: &mut ShardLog,
-        (adopted_bytes, now_ms): (u64, i64),
+        backlogs: &Backlogs<'_>,
+        now_ms: i64,
         mut answer: impl FnMut(T, Result<(), Refusal>),
     ) {
         let mut work = 0;
@@ -109,7 +110,7 @@ impl<T> Appender<T> {
         {
             self.settle(log, &mut answer);
             let mut done = self.recall(part.id, now_ms);
-            let admitted = self.admit(log, &part.records[0].route, adopted_bytes, now_ms);
+            let admitted = self.admit(log, &part.records[0], backlogs, now_ms);
             let may_go_on =
                 |done, work| admitted.is_ok() && (work < TURN_SAMPLES || done >= part.with_samples);
             while let Some(record) = part.records.get(done).filter(|_| may_go_on(done, work)) {
@@ -188,8 +189,8 @@ impl<T> Appender<T> {
     fn admit(
         &mut self,
         log: &mut ShardLog,
-        route: &Route,
-        adopted_bytes: u64,
+        record: &Scrape,
+        backlogs: &Backlogs<'_>,
         now_ms: i64,
     ) -> Result<(), Refusal> {
         if self.is_stopped || !log.adopted() {
@@ -197,27 +198,13 @@ impl<T> Appender<T> {
         } else if log.suspended() || log.is_stalled() {
             return Err(Refusal::Disk);
         }
-        let adopted = log
-            .retention_bytes()
-            .map_or(0.0, |max| adopted_bytes as f64 / max as f64);
-        let is_near = |used: &CapUse| match used.cap {
-            Cap::Bytes => used.ratio + adopted >= BYTES_RATIO_MAX,
-            _ if !route.endpoints.contains(&used.endpoint) => false,
-            Cap::EndpointBytes => used.ratio >= BYTES_RATIO_MAX,
-            Cap::Age => used.ratio >= WARN_RATIO,
-            // Samples grow just as old while their sender keeps them.
-            Cap::EndpointAge => false,
-        };
-        let is_near = log.cap_uses(now_ms).iter().any(is_near);
-        if !std::mem::replace(&mut self.is_near_limit, is_near) && is_near {
+        let refusal = backlogs.refusal(log, record, now_ms);
+        if refusal.is_some() && now_ms.abs_diff(self.closed_ms) >= CLOSE_MS {
             // Most of the open segment may be sent already, but only a closed one is deleted.
             log.close();
+            self.closed_ms = now_ms;
         }
-        if is_near {
-            Err(Refusal::Retention)
-        } else {
-            Ok(())
-        }
+        refusal.map_or(Ok(()), Err)
     }
 }
 

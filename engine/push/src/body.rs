@@ -13,6 +13,8 @@ pub struct Form {
     /// Whether it is of remote write 2.0.
     pub is_v2: bool,
     pub(crate) is_zstd: bool,
+    /// Whether its `Content-Type` is not that of remote write. vmagent ignores that header.
+    pub(crate) has_other_type: bool,
 }
 
 impl Form {
@@ -27,14 +29,10 @@ impl Form {
         let mut parts = lower.split(';');
         let is_protobuf = matches!(parts.next(), Some("" | "application/x-protobuf"));
         let is_v2 = match parts.find_map(|part| part.strip_prefix("proto=")) {
-            None | Some("prometheus.writerequest") if is_protobuf => false,
+            None => false,
+            Some("prometheus.writerequest") if is_protobuf => false,
             Some("io.prometheus.write.v2.request") if is_protobuf => true,
-            _ => {
-                return Err(Refusal::Unsupported(format!(
-                    "Content-Type {content_type:?} is not remote write: use \
-                     application/x-protobuf, with ;proto=io.prometheus.write.v2.Request for 2.0"
-                )));
-            }
+            _ => return Err(Refusal::other_type()),
         };
         let is_zstd = match content_encoding.trim().to_ascii_lowercase().as_str() {
             "" | "snappy" => false,
@@ -45,7 +43,11 @@ impl Form {
                 )));
             }
         };
-        Ok(Self { is_v2, is_zstd })
+        Ok(Self {
+            is_v2,
+            is_zstd,
+            has_other_type: !is_protobuf,
+        })
     }
 
     /// Its name on the pages.
@@ -62,6 +64,12 @@ impl Form {
 impl Refusal {
     /// That of a body above [`BODY_BYTES_MAX`].
     pub const BODY_TOO_LARGE: Self = Self::TooLarge("32 MiB, compressed or inflated");
+
+    pub(crate) fn other_type() -> Self {
+        let text = "Content-Type is not that of remote write: use application/x-protobuf, with \
+                    ;proto=io.prometheus.write.v2.Request for 2.0";
+        Self::Unsupported(text.into())
+    }
 }
 
 /// Keeps the buffers from one request to the next.

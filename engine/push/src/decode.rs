@@ -3,6 +3,7 @@
 //! Source: Prometheus' `prompb/types.proto` and `prompb/io/prometheus/write/v2/types.proto`.
 
 use crate::Refusal;
+use crate::histogram::Shape;
 use crate::labels::{self, Labels};
 use ringscrape_exposition::protobuf::{Fields, Malformed, Value, get_varint};
 use ringscrape_wal::scrape::Exemplar;
@@ -13,6 +14,7 @@ const TOO_MANY: Refusal = Refusal::TooLarge("a million samples, series or symbol
 /// The most text that a request may stand for, by the references of 2.0 or by labels that serve
 /// several samples. The queues may have to repeat all of it.
 const EXPANDED_BYTES_MAX: usize = 128 << 20;
+const HISTOGRAM_BYTES_MAX: usize = 256 << 10;
 /// An estimate of what a sample takes in memory until it is written.
 const SAMPLE_BYTES: usize = 80;
 /// The same for an exemplar, and for each of its labels besides the text.
@@ -49,6 +51,8 @@ pub(crate) struct Series<'a> {
     pub(crate) exemplars: Vec<Exemplar>,
     /// Only 2.0 has it.
     pub(crate) metadata: Option<Metadata<'a>>,
+    /// The invalid histograms, which are not among the samples, each with what is wrong.
+    pub(crate) invalid: Vec<&'static str>,
     /// Whether a label follows a sample or an exemplar.
     pub(crate) is_interleaved: bool,
 }
@@ -178,7 +182,7 @@ impl<'a> Decoder<'a> {
                 }
                 (2, sample) => self.add(float(sample.bytes()?)?)?,
                 (3, exemplar) => self.add_exemplar(exemplar.bytes()?, exemplar.bytes()?)?,
-                (4, sample) => self.add(histogram(sample.bytes()?)?)?,
+                (4, sample) => self.add_histogram(sample.bytes()?)?,
                 _ => {}
             }
         }
@@ -192,7 +196,7 @@ impl<'a> Decoder<'a> {
         for field in Fields::new(message.bytes()?) {
             match field? {
                 (2, sample) => self.add(float(sample.bytes()?)?)?,
-                (3, sample) => self.add(histogram(sample.bytes()?)?)?,
+                (3, sample) => self.add_histogram(sample.bytes()?)?,
                 (4, exemplar) => {
                     self.expand(exemplar.bytes()?, labels)?;
                     self.add_exemplar(exemplar.bytes()?, labels)?;
@@ -219,6 +223,7 @@ impl<'a> Decoder<'a> {
     fn begin(&mut self) {
         self.series.samples.clear();
         self.series.exemplars.clear();
+        self.series.invalid.clear();
         self.series.metadata = None;
     }
 
@@ -236,6 +241,39 @@ impl<'a> Decoder<'a> {
         self.count(SAMPLE_BYTES + 3 * sample.histogram_bytes())?;
         self.series.samples.push(sample);
         Ok(())
+    }
+
+    /// Checks the wire form of each field too, because a receiver refuses the whole of a request
+    /// that it cannot decode.
+    fn add_histogram(&mut self, message: &[u8]) -> Result<(), Refusal> {
+        if message.len() > HISTOGRAM_BYTES_MAX {
+            return self.leave_out("has a histogram of more than 256 KiB");
+        }
+        let (mut sample, mut shape) = (Sample::default(), Shape::default());
+        let mut kept = Vec::with_capacity(message.len());
+        let (mut fields, mut rest) = (Fields::new(message), message);
+        while let Some(field) = fields.next() {
+            match field? {
+                (15, time) => sample.timestamp_ms = time.varint()? as i64,
+                (17, time) => sample.start_ms = time.varint()? as i64,
+                (18.., _) => {}
+                (number, value) => {
+                    shape.read(number, value)?;
+                    kept.extend_from_slice(&rest[..rest.len() - fields.rest().len()]);
+                }
+            }
+            rest = fields.rest();
+        }
+        sample.histogram = Some(kept.into());
+        match shape.problem() {
+            Some(problem) => self.leave_out(problem),
+            None => self.add(sample),
+        }
+    }
+
+    fn leave_out(&mut self, problem: &'static str) -> Result<(), Refusal> {
+        self.series.invalid.push(problem);
+        self.count(SAMPLE_BYTES)
     }
 
     fn add_exemplar(&mut self, message: &[u8], encoded: &[u8]) -> Result<(), Refusal> {
@@ -365,39 +403,6 @@ fn float(message: &[u8]) -> Result<Sample, Malformed> {
             _ => {}
         }
     }
-    Ok(sample)
-}
-
-/// Checks the wire form of each field, because a receiver refuses the whole of a request that it
-/// cannot decode.
-fn histogram(message: &[u8]) -> Result<Sample, Malformed> {
-    let (mut sample, mut kept) = (Sample::default(), Vec::with_capacity(message.len()));
-    let (mut fields, mut rest) = (Fields::new(message), message);
-    while let Some(field) = fields.next() {
-        let (number, value) = field?;
-        match (number, value) {
-            (15, _) => sample.timestamp_ms = value.varint()? as i64,
-            (17, _) => sample.start_ms = value.varint()? as i64,
-            (8 | 11, Value::Bytes(span)) => {
-                Fields::new(span).try_for_each(|field| field?.1.varint().map(drop))?;
-            }
-            (9 | 12, Value::Bytes(deltas)) => {
-                let mut at = 0;
-                while at < deltas.len() {
-                    get_varint(deltas, &mut at)?;
-                }
-            }
-            (10 | 13 | 16, Value::Bytes(doubles)) if doubles.len() % 8 == 0 => {}
-            (1 | 4 | 6 | 9 | 12 | 14, Value::Varint(_)) => {}
-            (2 | 3 | 5 | 7 | 10 | 13 | 16, Value::Fixed64(_)) | (18.., _) => {}
-            _ => return Err(Malformed),
-        }
-        if matches!(number, 1..=14 | 16) {
-            kept.extend_from_slice(&rest[..rest.len() - fields.rest().len()]);
-        }
-        rest = fields.rest();
-    }
-    sample.histogram = Some(kept.into());
     Ok(sample)
 }
 

@@ -4,7 +4,7 @@ use crate::Refusal;
 use ringscrape_aggregation::Coverage;
 use ringscrape_model::division::Division;
 use ringscrape_model::routing::{TENANT_ID_RULE, is_tenant_id};
-use ringscrape_model::settings::Endpoint;
+use ringscrape_model::settings::{Endpoint, ProtobufMessage};
 use ringscrape_wal::definition::{Route, Target};
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -16,6 +16,8 @@ pub struct Destination {
     /// The target labels in which endpoints look for the tenant.
     tenant_labels: BTreeSet<Box<str>>,
     needs_tenant: bool,
+    /// Whether a protocol sends the metadata with each series.
+    pub(crate) needs_families: bool,
     pub(crate) tenants_max: Option<usize>,
     pub(crate) shard_count: usize,
 }
@@ -39,6 +41,9 @@ impl Destination {
             entries: entries.collect(),
             tenant_labels: tenants().map(|own| own.label.as_str().into()).collect(),
             needs_tenant: tenants().any(|own| own.default.is_none()),
+            needs_families: endpoints.iter().any(|one| {
+                one.otlp().is_some() || one.protobuf_message == ProtobufMessage::Version2
+            }),
             tenants_max: tenants().map(|own| own.count_max as usize).min(),
             shard_count,
         }
@@ -48,6 +53,7 @@ impl Destination {
     pub(crate) fn of_one_name() -> Self {
         Self {
             entries: ["receiver".into()].into(),
+            needs_families: true,
             shard_count: 2,
             ..Self::default()
         }

@@ -20,9 +20,9 @@ pub fn request(data: &[u8]) {
                 body: body.to_vec(),
                 form: Form {
                     is_v2,
-                    is_zstd: false,
+                    ..Form::default()
                 },
-                tenant: String::new(),
+                ..Push::default()
             };
             let Ok(taken) = relay.take(&push, 4 << 20, 0) else {
                 continue;

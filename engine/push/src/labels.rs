@@ -1,6 +1,8 @@
 //! Reads, checks and writes a series' labels in the wire form of remote write 1.0.
 
+use crate::Refusal;
 use ringscrape_exposition::protobuf::{Fields, Malformed, field_len, put_bytes, put_varint};
+use std::collections::BTreeMap;
 
 /// The most bytes of labels in one series.
 const SERIES_BYTES_MAX: usize = 1 << 20;
@@ -15,6 +17,39 @@ pub(crate) fn put(out: &mut Vec<u8>, (name, value): Label<'_>) {
     put_varint(out, (field_len(name.len()) + field_len(value.len())) as u64);
     put_bytes(out, 0x0a, name);
     put_bytes(out, 0x12, value);
+}
+
+/// The labels that a request's URL gives all its series, as for vmagent.
+#[derive(Debug, Default)]
+pub struct ExtraLabels(BTreeMap<String, String>);
+
+impl ExtraLabels {
+    /// Reads the values of the parameter `extra_label`. The last one for a name counts.
+    ///
+    /// # Errors
+    /// One is not of the form `NAME=VALUE`.
+    pub fn new(values: impl Iterator<Item = impl AsRef<str>>) -> Result<Self, Refusal> {
+        let parse = |text: &str| match text.split_once('=') {
+            Some((name, value)) if !name.is_empty() => Ok((name.into(), value.into())),
+            _ => Err(Refusal::Malformed(format!(
+                "extra_label {:?} is not of the form NAME=VALUE",
+                &text[..text.floor_char_boundary(SHOWN_BYTES_MAX)]
+            ))),
+        };
+        let labels = values.map(|text| parse(text.as_ref()));
+        labels.collect::<Result<_, _>>().map(Self)
+    }
+
+    /// What tells their series from those of a request with other extra labels.
+    pub(crate) fn encoded(&self) -> Vec<u8> {
+        let mut out = Vec::new();
+        self.iter().for_each(|label| put(&mut out, label));
+        out
+    }
+
+    fn iter(&self) -> impl Iterator<Item = Label<'_>> {
+        (self.0.iter()).map(|(name, value)| (name.as_bytes(), value.as_bytes()))
+    }
 }
 
 /// The labels of one series or exemplar, sorted, and without those whose value is empty.
@@ -41,6 +76,23 @@ impl<'a> Labels<'a> {
         }
         all.sort_unstable();
         Ok(Self(all))
+    }
+
+    /// Sets these labels in place of any with the same names. Returns whether there are some.
+    pub(crate) fn set(&mut self, extra: &'a ExtraLabels) -> bool {
+        if !extra.0.is_empty() {
+            let is_replaced = |name| str::from_utf8(name).is_ok_and(|it| extra.0.contains_key(it));
+            self.0.retain(|label| !is_replaced(label.0));
+            (self.0).extend(extra.iter().filter(|label| !label.1.is_empty()));
+            self.0.sort_unstable();
+        }
+        !extra.0.is_empty()
+    }
+
+    /// Replaces the content of `out` with the labels.
+    pub(crate) fn encode(&self, out: &mut Vec<u8>) {
+        out.clear();
+        self.0.iter().for_each(|label| put(out, *label));
     }
 
     /// The value of a label, which is empty if there is none.

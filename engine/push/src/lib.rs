@@ -9,12 +9,14 @@
 #![doc(hidden)]
 
 mod appender;
+mod backlogs;
 mod body;
 mod decode;
 mod destination;
 mod exemplars;
 pub mod fuzz;
 mod hasher;
+mod histogram;
 mod labels;
 mod metadata;
 mod records;
@@ -25,7 +27,9 @@ mod table;
 mod tests;
 
 pub use appender::{Appender, Part};
+pub use backlogs::Backlogs;
 pub use body::{BODY_BYTES_MAX, Form};
 pub use destination::Destination;
+pub use labels::ExtraLabels;
 pub use refusal::Refusal;
 pub use relay::{Counts, Push, Relay, Taken};

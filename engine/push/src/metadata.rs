@@ -1,12 +1,13 @@
 //! Makes metric families of pushed metadata, and records of those that 1.0 sends without series.
 //!
 //! Queues find families in the blocks of the records that they read. So these families get a block
-//! with one series, whose sample is marked as not to be sent.
+//! with one series, whose sample is marked as not to be sent. For 2.0 and OTLP, the blocks of their
+//! series get them too.
 
 use crate::Destination;
 use crate::decode::Metadata;
 use crate::labels::{self, text};
-use ahash::AHashMap;
+use ahash::{AHashMap, AHashSet};
 use ringscrape_assignment::shard_of;
 use ringscrape_wal::definition::{
     Block, BlockEntry, BlockLabels, Family, FamilyKind, Layout, Route, Run, Target,
@@ -68,6 +69,16 @@ pub(crate) fn family_bytes(family: &Family) -> usize {
     ITEM_BYTES + family.name.len() + family.help.len() + family.unit.len()
 }
 
+/// A tenant's name of a family, as a hash.
+pub(crate) type FamilyKey = u64;
+
+/// The keys that a metric's family may have: by its whole name, and without the last suffix.
+pub(crate) fn family_keys(tenant_hash: u128, metric: &[u8]) -> [FamilyKey; 2] {
+    let stem_len = metric.iter().rposition(|byte| *byte == b'_');
+    [metric.len(), stem_len.unwrap_or(metric.len())]
+        .map(|len| xxh3_64_with_seed(&metric[..len], tenant_hash as u64))
+}
+
 /// A cache of the families of 1.0, so that a segment has each only once.
 #[derive(Debug, Default)]
 pub(crate) struct Families {
@@ -78,12 +89,29 @@ pub(crate) struct Families {
     /// The present request's new families, and the blocks of all that it has.
     new: Vec<Family>,
     named: BTreeSet<usize>,
+    /// The latest family of each name, if an endpoint needs them with their series.
+    by_key: AHashMap<FamilyKey, Family>,
+    /// The keys that have been added to that since they were last taken.
+    pub(crate) new_keys: AHashSet<FamilyKey>,
     pub(crate) bytes: usize,
 }
 
 impl Families {
     pub(crate) fn is_full(&self, bytes_max: usize) -> bool {
         self.bytes > bytes_max || self.blocks.len() >= BLOCKS_MAX
+    }
+
+    /// Keeps a family for `find`.
+    pub(crate) fn keep(&mut self, key: FamilyKey, family: &Family) {
+        match self.by_key.insert(key, family.clone()) {
+            Some(former) => self.bytes -= family_bytes(&former),
+            None => _ = self.new_keys.insert(key),
+        }
+        self.bytes += family_bytes(family);
+    }
+
+    pub(crate) fn find(&self, keys: [FamilyKey; 2]) -> Option<&Family> {
+        keys.iter().find_map(|key| self.by_key.get(key))
     }
 
     pub(crate) fn add(&mut self, hash: u128, family: Family) {

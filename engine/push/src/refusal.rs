@@ -16,8 +16,11 @@ pub enum Refusal {
     NoEndpoint,
     #[error("the WAL's disk is nearly full, fails or does not answer: retry later")]
     Disk,
-    #[error("the WAL's backlog is near a retention limit: retry later")]
-    Retention,
+    #[error("the backlog for the endpoint {endpoint} is near {limit}: retry later")]
+    Retention {
+        endpoint: Box<str>,
+        limit: &'static str,
+    },
     #[error("the process is short of memory: retry later")]
     Memory,
     #[error("the process has reached `max_tenants`: raise that, or retry later")]
@@ -51,7 +54,7 @@ impl Refusal {
             Self::NotReady => 4,
             Self::NoEndpoint => 5,
             Self::Disk => 6,
-            Self::Retention => 7,
+            Self::Retention { .. } => 7,
             Self::Memory => 8,
             Self::Tenants => 9,
             Self::Timeout => 10,

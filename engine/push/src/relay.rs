@@ -4,8 +4,8 @@ use crate::body::Inflater;
 use crate::decode::{Metadata, Room, Sample, Series, Visitor, decode};
 use crate::exemplars::{Attempt, Waiting};
 use crate::hasher::Hasher;
-use crate::labels::{self, Labels};
-use crate::metadata::{Families, family_bytes};
+use crate::labels::{ExtraLabels, Labels};
+use crate::metadata::{Families, family_bytes, family_keys};
 use crate::records::{RECORD_BYTES, Records};
 use crate::table::{BLOCK_BYTES, Place, SERIES_BYTES, Table};
 use crate::{Destination, Form, Part, Refusal};
@@ -26,7 +26,6 @@ const TIMESTAMP_MS_MAX: u64 = 253_402_300_800_000;
 const REPEATS_MS: u64 = 10 * 60_000;
 /// For how long a tenant counts towards `max_tenants`, which is a little longer than for a queue.
 const TENANT_MS: u64 = 16 * 60_000;
-const HISTOGRAM_BYTES_MAX: usize = 256 << 10;
 const FAMILIES_BYTES_MAX: usize = 32 << 20;
 
 /// A request as it has arrived.
@@ -37,6 +36,7 @@ pub struct Push {
     pub form: Form,
     /// Empty if it has none, or if its header is not trusted.
     pub tenant: String,
+    pub extra_labels: ExtraLabels,
 }
 
 /// What a request has.
@@ -104,12 +104,33 @@ impl Relay {
     pub fn take(&mut self, push: &Push, room_bytes: usize, now_ms: i64) -> Result<Taken, Refusal> {
         let routes = self.routes.clone().ok_or(Refusal::NotReady)?;
         self.admit(&push.tenant, now_ms)?;
+        let taken = self.read(push, &routes, room_bytes, now_ms);
+        // Only samples show that a body of another type is remote write.
+        let is_foreign = match &taken {
+            Ok(Taken { counts, .. }) => counts.floats + counts.histograms + counts.invalid == 0,
+            Err(refusal) => matches!(refusal, Refusal::Malformed(_)),
+        };
+        match is_foreign && push.form.has_other_type {
+            true => Err(Refusal::other_type()),
+            false => taken,
+        }
+    }
+
+    fn read(
+        &mut self,
+        push: &Push,
+        routes: &[Arc<Route>; 2],
+        room_bytes: usize,
+        now_ms: i64,
+    ) -> Result<Taken, Refusal> {
         let body = self.inflater.inflate(&push.body, push.form, room_bytes)?;
         let caches = &mut self.caches;
         caches.table.request = caches.table.request.wrapping_add(1);
         let tenant_hash = caches.hasher.hash(push.tenant.as_bytes()).rotate_left(1);
+        let extra_hash = caches.hasher.hash(&push.extra_labels.encoded());
+        let salt = tenant_hash ^ extra_hash.rotate_left(2);
         let attempt = Attempt {
-            body_hash: caches.hasher.hash(&push.body) ^ tenant_hash,
+            body_hash: caches.hasher.hash(&push.body) ^ salt,
             number: caches.table.request,
             at_ms: now_ms,
         };
@@ -117,6 +138,8 @@ impl Relay {
             caches,
             destination: &self.destination,
             tenant: (&push.tenant, tenant_hash),
+            extra_labels: &push.extra_labels,
+            salt,
             records: Records::default(),
             counts: Counts::default(),
             previous: Place::default(),
@@ -183,6 +206,10 @@ impl Relay {
     /// Frees what is no longer used. Call it every few seconds.
     pub fn sweep(&mut self, now_ms: i64) {
         self.inflater = Inflater::default();
+        let new_keys = std::mem::take(&mut self.caches.families.new_keys);
+        if !new_keys.is_empty() {
+            self.caches.table.renew_for(&new_keys);
+        }
         self.caches.table.sweep(now_ms);
         self.caches.exemplars.expire(now_ms);
         self.tenants
@@ -211,6 +238,9 @@ struct Reading<'a> {
     destination: &'a Destination,
     /// With its hash.
     tenant: (&'a str, u128),
+    extra_labels: &'a ExtraLabels,
+    /// What tells the request's series from equal ones with another tenant or other extra labels.
+    salt: u128,
     records: Records,
     counts: Counts,
     previous: Place,
@@ -238,13 +268,12 @@ impl Reading<'_> {
         {
             return Ok(Some(place));
         }
-        let labels = Labels::read(encoded)?;
-        self.sorted.clear();
-        labels
-            .0
-            .iter()
-            .for_each(|label| labels::put(&mut self.sorted, *label));
-        let hash = self.caches.hasher.hash(&self.sorted) ^ self.tenant.1;
+        let mut labels = Labels::read(encoded)?;
+        labels.encode(&mut self.sorted);
+        let hash = self.caches.hasher.hash(&self.sorted) ^ self.salt;
+        if labels.set(self.extra_labels) {
+            labels.encode(&mut self.sorted);
+        }
         let family = family_of(labels.get("__name__"), series);
         if let Some(place) = table.find(hash) {
             if !series.samples.is_empty() {
@@ -255,6 +284,10 @@ impl Reading<'_> {
             self.leave_out(series.samples.len(), &labels, problem);
             return Ok(None);
         }
+        let keys = (family.is_none() && self.destination.needs_families)
+            .then(|| family_keys(self.tenant.1, labels.get("__name__")));
+        let family = family.or_else(|| self.caches.families.find(keys?).cloned());
+        let lacking = keys.filter(|_| family.is_none());
         // The labels are copied once more for the log, and once for relabelling.
         room.take(SERIES_BYTES + 3 * self.sorted.len() + family.as_ref().map_or(0, family_bytes))?;
         put_source(&mut self.source, self.tenant.0, &labels);
@@ -264,6 +297,9 @@ impl Reading<'_> {
         };
         let source = (self.caches.hasher.hash(&self.source), target);
         let place = table.insert(source, (hash, spelling), &self.sorted, family);
+        if let Some(keys) = lacking {
+            table.note_lacking(place, keys);
+        }
         room.take(if place.index == 0 { BLOCK_BYTES } else { 0 })?;
         Ok(Some(place))
     }
@@ -310,7 +346,7 @@ impl Reading<'_> {
 impl Visitor for Reading<'_> {
     #[inline(always)]
     fn expected(&mut self, labels: &[u8], sample: Sample) -> Option<usize> {
-        let spelling = (self.caches.hasher.hash(labels) ^ self.tenant.1) as u64;
+        let spelling = (self.caches.hasher.hash(labels) ^ self.salt) as u64;
         self.previous = self.caches.table.next(self.previous, spelling)?;
         let bytes = self.add(self.previous, labels, sample);
         if !self.caches.exemplars.is_empty() {
@@ -325,15 +361,18 @@ impl Visitor for Reading<'_> {
         series: &mut Series<'_>,
         room: &mut Room,
     ) -> Result<(), Refusal> {
-        if let Some(problem) = series.samples.iter().find_map(problem_of) {
-            let invalid = series.samples.extract_if(.., |it| problem_of(it).is_some());
-            self.leave_out(invalid.count(), &Labels::read(labels)?, problem);
+        let is_misdated = |one: &mut Sample| one.timestamp_ms.unsigned_abs() >= TIMESTAMP_MS_MAX;
+        for _ in series.samples.extract_if(.., is_misdated) {
+            (series.invalid).push("has a timestamp that is not in milliseconds");
+        }
+        if let Some(problem) = series.invalid.first() {
+            self.leave_out(series.invalid.len(), &Labels::read(labels)?, problem);
         }
         let has_samples = !series.samples.is_empty();
         if !has_samples && series.exemplars.is_empty() {
             return Ok(());
         }
-        let hash = self.caches.hasher.hash(labels) ^ self.tenant.1;
+        let hash = self.caches.hasher.hash(labels) ^ self.salt;
         let of_metadata = series
             .metadata
             .map_or(0, |own| self.caches.metadata_hasher.hash_one(own));
@@ -366,20 +405,13 @@ impl Visitor for Reading<'_> {
             room.take(3 * family_bytes(&family))?;
             let hash =
                 caches.hasher.hash(name) ^ u128::from(caches.metadata_hasher.hash_one(metadata));
+            if self.destination.needs_families {
+                let [key, _] = family_keys(self.tenant.1, name);
+                caches.families.keep(key, &family);
+            }
             caches.families.add(hash ^ self.tenant.1, family);
         }
         Ok(())
-    }
-}
-
-/// Why a sample is left out.
-fn problem_of(sample: &Sample) -> Option<&'static str> {
-    if sample.timestamp_ms.unsigned_abs() >= TIMESTAMP_MS_MAX {
-        Some("has a timestamp that is not in milliseconds")
-    } else if sample.histogram_bytes() > HISTOGRAM_BYTES_MAX {
-        Some("has a histogram of more than 256 KiB")
-    } else {
-        None
     }
 }
 

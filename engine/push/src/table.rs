@@ -4,8 +4,8 @@
 //! A *source* is a tenant's `job` and `instance`. To the log and its queues it is a target, so its
 //! samples stay in order.
 
-use crate::metadata::family_bytes;
-use ahash::AHashMap;
+use crate::metadata::{FamilyKey, family_bytes};
+use ahash::{AHashMap, AHashSet};
 use hashbrown::HashTable;
 use ringscrape_wal::definition::{Block, BlockEntry, BlockLabels, Family, Layout, Prefer, Target};
 use slab::Slab;
@@ -27,12 +27,28 @@ const FREE_RENEWALS: usize = 8;
 /// include what the log and the queues keep.
 pub(crate) const SERIES_BYTES: usize = 80;
 pub(crate) const BLOCK_BYTES: usize = 2_048;
+/// A cache of this size has so few blocks that their places can be packed.
+const BYTES_MAX: usize = 16 << 30;
 
 /// A series, by the number of its block and its index in that.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub(crate) struct Place {
     pub(crate) block: u32,
     pub(crate) index: u32,
+}
+
+impl Place {
+    /// The form for the hash table, which takes half the memory.
+    fn packed(self) -> u32 {
+        self.block * BLOCK_SERIES_MAX as u32 + self.index
+    }
+
+    fn unpacked(packed: u32) -> Self {
+        Self {
+            block: packed / BLOCK_SERIES_MAX as u32,
+            index: packed % BLOCK_SERIES_MAX as u32,
+        }
+    }
 }
 
 #[derive(Debug)]
@@ -63,6 +79,8 @@ struct Cached {
     entries: Vec<Entry>,
     /// `None` until the end of the request that has brought it.
     block: Option<Arc<Block>>,
+    /// The families that its series may have, but which had not been pushed yet.
+    lacking: Vec<FamilyKey>,
     bytes: usize,
     /// The last request that has used it, and whether that is a later one than the first.
     used: u32,
@@ -84,7 +102,7 @@ struct OpenBlock {
 
 #[derive(Debug, Default)]
 pub(crate) struct Table {
-    places: HashTable<Place>,
+    places: HashTable<u32>,
     blocks: Slab<Cached>,
     sources: Slab<Source>,
     source_numbers: AHashMap<u128, usize>,
@@ -98,7 +116,8 @@ pub(crate) struct Table {
     debt: usize,
 }
 
-fn hash_at(blocks: &Slab<Cached>, place: Place) -> u128 {
+fn hash_at(blocks: &Slab<Cached>, packed: u32) -> u128 {
+    let place = Place::unpacked(packed);
     blocks[place.block as usize].entries[place.index as usize].hash
 }
 
@@ -124,8 +143,11 @@ impl Table {
     }
 
     pub(crate) fn find(&self, hash: u128) -> Option<Place> {
-        let is_it = |place: &Place| hash_at(&self.blocks, *place) == hash;
-        self.places.find(hash as u64, is_it).copied()
+        let is_it = |packed: &u32| hash_at(&self.blocks, *packed) == hash;
+        self.places
+            .find(hash as u64, is_it)
+            .copied()
+            .map(Place::unpacked)
     }
 
     /// A series' entry, and the number of its source.
@@ -205,9 +227,25 @@ impl Table {
             request: self.request.wrapping_sub(1),
             record: 0,
         });
-        let rehash = |place: &Place| hash_at(&self.blocks, *place) as u64;
-        self.places.insert_unique(hash as u64, place, rehash);
+        let rehash = |packed: &u32| hash_at(&self.blocks, *packed) as u64;
+        self.places
+            .insert_unique(hash as u64, place.packed(), rehash);
         place
+    }
+
+    /// Notes that a new series has no family, because none with these keys is known.
+    pub(crate) fn note_lacking(&mut self, place: Place, keys: [FamilyKey; 2]) {
+        let lacking = &mut self.blocks[place.block as usize].lacking;
+        if !lacking.ends_with(&keys) {
+            lacking.extend(keys);
+        }
+    }
+
+    /// Has the next sweep forget the blocks that lack one of these families.
+    pub(crate) fn renew_for(&mut self, keys: &AHashSet<FamilyKey>) {
+        for (_, cached) in &mut self.blocks {
+            cached.is_outdated |= cached.lacking.iter().any(|key| keys.contains(key));
+        }
     }
 
     /// Makes the blocks of the present request's new series.
@@ -268,13 +306,14 @@ impl Table {
         outdated.into_iter().for_each(|number| self.remove(number));
         if is_over {
             self.period = (now_ms, request);
-            let rehash = |place: &Place| hash_at(&self.blocks, *place) as u64;
+            let rehash = |packed: &u32| hash_at(&self.blocks, *packed) as u64;
             self.places.shrink_to(2 * self.places.len(), rehash);
         }
     }
 
     /// Forgets blocks if they take more than `bytes_max`, first those that came only once.
     pub(crate) fn shrink_to(&mut self, bytes_max: usize) {
+        let bytes_max = bytes_max.min(BYTES_MAX);
         if self.bytes <= bytes_max {
             return;
         }
@@ -296,7 +335,7 @@ impl Table {
             };
             let found = self
                 .places
-                .find_entry(entry.hash as u64, |own| *own == place);
+                .find_entry(entry.hash as u64, |own| *own == place.packed());
             found.expect("BUG: a series has no place").remove();
         }
         self.bytes -= cached.bytes;
@@ -316,6 +355,7 @@ impl Cached {
         };
         self.bytes = BLOCK_BYTES
             + SERIES_BYTES * self.entries.len()
+            + size_of_val(&*self.lacking)
             + self.block.as_ref().map_or(0, of_block);
         self.bytes
     }

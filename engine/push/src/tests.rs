@@ -234,6 +234,121 @@ fn an_invalid_series_is_named_and_the_others_are_kept() {
 }
 
 #[test]
+fn a_histogram_that_prometheus_would_refuse_is_left_out() {
+    let signed = |field, value: i64| number(field, value << 1 ^ value >> 63);
+    let span = |field, offset, len| bytes(field, [signed(1, offset), number(2, len)].concat());
+    let float = |field, value: f64| double(field, value.to_bits());
+    // Two buckets, with one and two observations.
+    let buckets = [span(11, 0, 2), bytes(12, [2, 2])].concat();
+    let whole = [number(1, 3), buckets.clone()].concat();
+    let custom = [whole.clone(), signed(4, -53)].concat();
+    let of_floats = [float(2, 9.0), span(11, -5, 1)].concat();
+    for (fields, problem) in [
+        (vec![&whole], None),
+        (vec![&number(1, 4), &number(6, 1), &buckets], None),
+        (vec![&number(1, 4), &float(3, f64::NAN), &buckets], None),
+        (vec![&of_floats, &float(13, 0.5)], None),
+        (vec![&custom, &float(16, 1.0)], None),
+        (vec![&number(1, 4), &buckets], Some("not the sum")),
+        (
+            vec![&number(1, 2), &float(3, f64::NAN), &buckets],
+            Some("not the sum"),
+        ),
+        (vec![&whole, &signed(4, -5)], Some("schema")),
+        (vec![&whole, &span(8, 0, 1)], Some("spans")),
+        (vec![&whole, &span(11, -1, 0)], Some("spans")),
+        (vec![&of_floats, &signed(12, 1)], Some("spans")),
+        (vec![&of_floats, &float(13, -0.5)], Some("negative count")),
+        (
+            vec![&span(8, 0, 2), &bytes(9, [2, 3])],
+            Some("negative count"),
+        ),
+        (vec![&whole, &float(16, 1.0)], Some("exponential")),
+        (vec![&custom], Some("too few")),
+        (
+            vec![&custom, &float(16, 1.0), &float(16, 1.0)],
+            Some("do not rise"),
+        ),
+        (vec![&custom, &float(16, f64::INFINITY)], Some("+Inf")),
+        (
+            vec![&custom, &float(16, 1.0), &float(5, 0.1)],
+            Some("zero or negative"),
+        ),
+    ] {
+        let message = Vec::from_iter(fields.into_iter().flatten().copied());
+        let name = protobuf::labels(&[("__name__", "x")]);
+        let push = v1(&bytes(1, [name, bytes(4, message)].concat()));
+        let counts = relay("", 1).take(&push, ROOM, NOW_MS).unwrap().counts;
+        let invalid = u64::from(problem.is_some());
+        assert_eq!((counts.histograms, counts.invalid), (1 - invalid, invalid));
+        let text = counts.problem.unwrap_or_default();
+        assert!(text.contains(problem.unwrap_or_default()), "{text}");
+    }
+}
+
+#[test]
+fn extra_labels_replace_those_of_a_series_and_tell_equal_requests_apart() {
+    let (relay, mut ids) = (&mut relay("", 1), BTreeMap::new());
+    for _ in 0..2 {
+        for (extra, labels) in [
+            (&[][..], r#"instance="i", n="1"}"#),
+            (&["site=a"], r#"instance="i", n="1", site="a"}"#),
+            (
+                &["site=a", "site=b=c", "instance="],
+                r#"n="1", site="b=c"}"#,
+            ),
+        ] {
+            let push = Push {
+                extra_labels: ExtraLabels::new(extra.iter()).unwrap(),
+                ..many(0..2, NOW_MS)
+            };
+            let parts = relay.take(&push, ROOM, NOW_MS).unwrap().parts;
+            let shown = format!("{{__name__=\"x\", {labels}");
+            assert_eq!(samples(&parts[&0].records[0])[1].0, shown);
+            assert_eq!(*ids.entry(parts[&0].id).or_insert(labels), labels);
+        }
+    }
+    assert_eq!(ids.len(), 3);
+}
+
+#[test]
+fn another_content_type_is_taken_only_for_samples_of_version_1() {
+    let status = |push| {
+        let form = Form::new("text/plain; charset=utf-8", "").unwrap();
+        let taken = relay("", 1).take(&Push { form, ..push }, ROOM, NOW_MS);
+        taken.map_or_else(|refusal| refusal.status(), |_| 204)
+    };
+    let pushes = [many(0..1, 1), v1(&[]), v1(b"up 1"), v2(&[""], &[])];
+    assert_eq!(pushes.map(status), [204, 415, 415, 415]);
+    assert!(Form::new("text/plain;proto=io.prometheus.write.v2.Request", "").is_err());
+}
+
+#[test]
+fn series_of_version_1_get_the_families_that_their_own_tenant_has_pushed() {
+    let relay = &mut relay("protocol: otlp/http, tenant: {label: team}", 1);
+    let of = |tenant: &str, raw: &[u8]| Push {
+        tenant: tenant.into(),
+        ..v1(raw)
+    };
+    let sample = series(&[("__name__", "x_total")], &[(0, 1)]);
+    let blocks = |relay: &mut Relay| {
+        let record = |tenant| records(relay, &of(tenant, &sample)).remove(0);
+        let records = ["a", "b"].map(record);
+        records.map(|one| one.layout.runs[0].block.clone())
+    };
+    let before = blocks(relay);
+    let family = bytes(3, [number(1, 1), bytes(2, "x")].concat());
+    records(relay, &of("a", &family));
+    relay.sweep(NOW_MS);
+    let after = blocks(relay);
+    assert_eq!(after[0].families[0].kind, FamilyKind::Counter);
+    assert_eq!((after[1].id, after[1].families.len()), (before[1].id, 0));
+    records(relay, &of("a", &family));
+    relay.sweep(NOW_MS);
+    assert_eq!(blocks(relay)[0].id, after[0].id);
+}
+
+#[test]
 fn a_request_that_cannot_be_taken_is_told_why() {
     let raw = |body| Push {
         body,
@@ -394,6 +509,7 @@ struct Shard {
     relay: Relay,
     appender: Appender<()>,
     log: ShardLog,
+    backlog_from: Option<Position>,
     answers: Vec<Result<(), Refusal>>,
 }
 
@@ -407,6 +523,7 @@ impl Shard {
             relay: relay("", 1),
             appender: Appender::new(awaits_sync),
             log,
+            backlog_from: None,
             answers: Vec::new(),
         }
     }
@@ -419,7 +536,12 @@ impl Shard {
             .for_each(|part| self.appender.add(part, ()));
         let mut turns = 0;
         while self.appender.has_queued() {
-            (self.appender).advance(&mut self.log, (0, NOW_MS), |(), one| self.answers.push(one));
+            let backlogs = Backlogs {
+                adopted_bytes: 0,
+                start_of: &|_, _| self.backlog_from,
+            };
+            let answer = |(), one| self.answers.push(one);
+            (self.appender).advance(&mut self.log, &backlogs, NOW_MS, answer);
             turns += 1;
         }
         turns
@@ -511,9 +633,15 @@ fn pushes_leave_half_of_the_size_limit_and_go_on_once_the_backlog_is_sent() {
         false,
     );
     (0..1_000).for_each(|at_ms| _ = shard.write().push(&many(0..100, at_ms)));
-    assert_eq!(shard.answers().last(), Some(&Err(Refusal::Retention)));
+    let refusal = shard.answers().pop().unwrap().unwrap_err().to_string();
+    assert!(refusal.contains("endpoint r is near --storage.retention-bytes"));
     assert!((50_000..60_000).contains(&shard.log.stats().segment_bytes));
     let end = shard.log.end();
+    // The backlog is that of another tenant.
+    shard.backlog_from = Some(end);
+    shard.push(&many(0..100, 998));
+    assert_eq!(shard.write().answers(), [Ok(())]);
+    shard.backlog_from = None;
     shard.log.cursors_mut().advance("r", end, end);
     shard.push(&many(0..100, 999));
     assert_eq!(shard.write().answers(), [Ok(())]);

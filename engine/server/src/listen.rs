@@ -34,6 +34,8 @@ const IDLE: Duration = Duration::from_secs(120);
 /// How long a running request may go on after its connection's TLS settings or certificate became
 /// invalid.
 const GRACE_PERIOD: Duration = Duration::from_secs(120);
+/// The size of a connection's read buffer, which an idle one keeps. A request's head must fit.
+const BUFFER_BYTES_MAX: usize = 32 << 10;
 /// Pause after an accept error that affects more than one connection, such as too many open files.
 const ACCEPT_PAUSE: Duration = Duration::from_secs(1);
 
@@ -134,6 +136,7 @@ async fn serve_requests(
     let serving = http1::Builder::new()
         .timer(TokioTimer::new())
         .header_read_timeout(IDLE)
+        .max_buf_size(BUFFER_BYTES_MAX)
         // Do not copy answers: the router learns that one is sent when its bytes are dropped.
         .writev(true)
         .serve_connection(TokioIo::new(stream), service);

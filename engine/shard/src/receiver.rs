@@ -17,6 +17,8 @@ const TURNS: usize = 64;
 const SWEEP_MS: u64 = 5_000;
 /// Pushes are refused above this share of the memory limit, which is before any scrape is.
 const MEMORY_PERCENT: u64 = 75;
+/// A push that needs more than this part of the limit, and more than is free, is too large.
+const REQUEST_ONE_IN: u64 = 4;
 /// The cache of series takes at most this part of the limit.
 const CACHE_ONE_IN: u64 = 6;
 /// Pushes leave this part of the disk to scrapes, up to `DISK_RESERVE_BYTES_MAX`.
@@ -171,7 +173,12 @@ impl Worker {
         let used = self.budget.resident_bytes() + self.budget.claimed_bytes();
         let room = (self.budget.limit().bytes / 100 * MEMORY_PERCENT).saturating_sub(used);
         self.relay.set_destination(destination, now_ms);
-        let taken = self.relay.take(push, room as usize, now_ms);
+        let taken = match self.relay.take(push, room as usize, now_ms) {
+            Err(Refusal::Memory) if room >= self.budget.limit().bytes / REQUEST_ONE_IN => {
+                Err(Refusal::TooLarge("fits into a quarter of the memory limit"))
+            }
+            taken => taken,
+        };
         let taken = taken.inspect_err(|refusal| self.was_short |= *refusal == Refusal::Memory)?;
         let (turn, mut answers) = (Arc::new(turn), Vec::new());
         for (shard, part) in taken.parts {

@@ -29,7 +29,7 @@ use crate::scraping::{self, Fetcher, Scrapes};
 use crate::shared::Shared;
 use crate::targets::totals::Totals;
 use ringscrape_assignment::shard_of;
-use ringscrape_push::Appender;
+use ringscrape_push::{Appender, Backlogs};
 use ringscrape_runtime::task;
 use ringscrape_wal::log::{LogOptions, ShardLog};
 use ringscrape_wal::quota::Quota;
@@ -281,8 +281,13 @@ impl Shard {
 
     /// Returns whether more records are queued.
     fn append_pushes(&mut self) -> bool {
-        let state = (self.adopted_bytes.load(Relaxed), clock::now_ms());
-        (self.pushes).advance(&mut self.log.borrow_mut(), state, PushReply::send);
+        let backlogs = Backlogs {
+            adopted_bytes: self.adopted_bytes.load(Relaxed),
+            start_of: &|endpoint, target| self.delivery.backlog_from(endpoint, target),
+        };
+        let mut log = self.log.borrow_mut();
+        (self.pushes).advance(&mut log, &backlogs, clock::now_ms(), PushReply::send);
+        drop(log);
         // A sender has only one request in flight for each of its queues.
         if self.pushes.is_waiting() {
             self.log_tasks.driver().write_now();

@@ -11,6 +11,8 @@ use tracing::warn;
 
 /// The most connections that senders get, which is also at most a quarter of the open files.
 const CONNECTIONS_MAX: u64 = 16_384;
+/// An estimate of an idle connection's memory. All of them may take a quarter of the limit.
+const CONNECTION_BYTES: u64 = 64 << 10;
 
 /// The control loop's side of `--web.enable-remote-write-receiver`.
 pub(crate) struct Pushing {
@@ -46,10 +48,12 @@ impl Pushing {
         let receiver = PushReceiver::start(&options.storage_path, shared.budget.clone());
         let receiver =
             receiver.map_err(|error| RunError::start("the thread for pushes", &error))?;
+        let memory_bytes = shared.budget.limit().bytes;
+        let room = (memory_bytes / CONNECTION_BYTES).min(ringscrape_metrics::nofile_limits().0);
         Ok(Some(Self {
             has_tenant_header: header.is_some(),
-            pushes: Arc::new(Pushes::new(receiver, header, shared.budget.limit().bytes)),
-            connections: CONNECTIONS_MAX.min(ringscrape_metrics::nofile_limits().0 / 4),
+            pushes: Arc::new(Pushes::new(receiver, header, memory_bytes)),
+            connections: CONNECTIONS_MAX.min(room / 4),
             opened: None,
             is_stopped: false,
         }))

@@ -17,7 +17,7 @@ use super::{SOON, assert_nothing_lost, now_ms, one_endpoint, push, snappy, start
 use crate::{LIMIT, one_job};
 
 /// A sample of each of `count` series of one instance.
-fn request(instance: u64, count: u64, at_ms: i64) -> Vec<u8> {
+pub(super) fn request(instance: u64, count: u64, at_ms: i64) -> Vec<u8> {
     let of = |n: u64| {
         let id = format!(
             "{:x}",
@@ -202,7 +202,9 @@ fn pushes_are_refused_before_retention_deletes_anything() {
         (0..400)
             .map(|instance| try_push(relay.address, &[], &request(instance, 1_000, 1)).unwrap()),
     );
-    assert!(answers[399].status == 503 && answers[399].text().contains("retention limit"));
+    assert!(
+        answers[399].status == 503 && answers[399].text().contains("--storage.retention-bytes")
+    );
     exporter.wait_for_scrapes(exporter.scrapes() + 2);
     recorder.set_unavailable(false);
     push(relay.address, &[], &request(400, 1_000, 1)).expect(204);

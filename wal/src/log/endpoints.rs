@@ -6,7 +6,6 @@
 
 use super::ShardLog;
 use crate::caps::{Cap, CapUse};
-use crate::cursor::Cursor;
 use crate::quota::Measure;
 use crate::scrape::Position;
 use crate::segments::{SegmentInfo, start_of};
@@ -148,7 +147,7 @@ impl ShardLog {
                 continue;
             };
             let is_unknown = |info: &&SegmentInfo| !one.samples.contains_key(&info.segment);
-            let Some(info) = self.held_for(cursor).find(is_unknown) else {
+            let Some(info) = self.held_from(cursor.low_water).find(is_unknown) else {
                 continue;
             };
             let found = found.get_or_insert_with(|| Uncounted {
@@ -184,15 +183,15 @@ impl ShardLog {
             let Some(cursor) = self.cursors.get(&one.cap.endpoint) else {
                 continue;
             };
-            let mut bytes = self.bytes_for(one, cursor);
+            let mut bytes = self.bytes_from(one, cursor.low_water);
             let bytes_max = one.cap.bytes_max.map(|max| {
                 let sizes = self
-                    .held_for(cursor)
+                    .held_from(cursor.low_water)
                     .map(|info| (info.last_ms(), one.bytes_of(info)));
                 self.quota
                     .allowance(one.cap.measure(), (bytes, sizes.collect()), max)
             });
-            for info in self.held_for(cursor) {
+            for info in self.held_from(cursor.low_water) {
                 let is_over = bytes_max.is_some_and(|max| bytes > max);
                 let is_old = |max| now_ms.saturating_sub(info.last_ms()) > max;
                 let cap = match is_over {
@@ -268,20 +267,27 @@ impl ShardLog {
                 });
             };
             if let Some(max) = one.cap.bytes_max {
-                let bytes = self.bytes_for(one, cursor) + self.quota.others(&one.cap.measure());
+                let bytes =
+                    self.bytes_from(one, cursor.low_water) + self.quota.others(&one.cap.measure());
                 add(Cap::EndpointBytes, bytes as f64, max as f64);
             }
             if let Some(max) = one.cap.age_ms_max {
-                let oldest = self.held_for(cursor).next();
+                let oldest = self.held_from(cursor.low_water).next();
                 let age_ms = oldest.map_or(0, |info| now_ms.saturating_sub(info.last_ms()));
                 add(Cap::EndpointAge, age_ms.max(0) as f64, max as f64);
             }
         }
     }
 
-    /// The closed segments that an endpoint has not fully acknowledged, oldest first.
-    fn held_for(&self, cursor: &Cursor) -> impl Iterator<Item = &SegmentInfo> {
-        let low_water = cursor.low_water;
+    /// The share of its own size limit that an endpoint's records from `from` on take.
+    pub(super) fn endpoint_bytes_ratio(&self, endpoint: &str, from: Position) -> Option<f64> {
+        let mut capped = self.capped.all.iter();
+        let one = capped.find(|one| *one.cap.endpoint == *endpoint)?;
+        Some(self.bytes_from(one, from) as f64 / one.cap.bytes_max?.max(1) as f64)
+    }
+
+    /// The closed segments that have records from `low_water` on, oldest first.
+    fn held_from(&self, low_water: Position) -> impl Iterator<Item = &SegmentInfo> {
         self.segments
             .iter_from(low_water.segment)
             .take_while(|info| info.settled && !info.open)
@@ -290,9 +296,12 @@ impl ShardLog {
             })
     }
 
-    fn bytes_for(&self, one: &CappedEndpoint, cursor: &Cursor) -> u64 {
+    fn bytes_from(&self, one: &CappedEndpoint, low_water: Position) -> u64 {
         match one.cap.bytes_max {
-            Some(_) => self.held_for(cursor).map(|info| one.bytes_of(info)).sum(),
+            Some(_) => self
+                .held_from(low_water)
+                .map(|info| one.bytes_of(info))
+                .sum(),
             None => 0,
         }
     }

@@ -95,6 +95,24 @@ impl ShardLog {
         self.quota = quota;
     }
 
+    /// The ratio that `used` would have if the backlog began at `from`, and if all other logs that
+    /// get records had as large a one. It is no more than the true ratio.
+    pub fn cap_ratio_from(&self, used: &CapUse, from: Position, now_ms: i64) -> f64 {
+        let ((bytes, oldest_ms), writers) = (self.segments.held(from), self.quota.writers as f64);
+        let ratio = match used.cap {
+            Cap::Bytes => (self.options.retention_bytes_max)
+                .map(|max| writers * bytes as f64 / max.max(1) as f64),
+            Cap::Age => self.options.retention_age_ms_max.map(|max| {
+                oldest_ms.map_or(0, |ms| now_ms.saturating_sub(ms)) as f64 / max.max(1) as f64
+            }),
+            Cap::EndpointBytes => {
+                (self.endpoint_bytes_ratio(&used.endpoint, from)).map(|ratio| writers * ratio)
+            }
+            Cap::EndpointAge => None,
+        };
+        ratio.map_or(used.ratio, |ratio| ratio.min(used.ratio))
+    }
+
     /// The limit on the size of those logs.
     pub fn retention_bytes(&self) -> Option<u64> {
         self.options.retention_bytes_max

@@ -12,7 +12,7 @@ use axum::{Extension, Router};
 use futures_util::StreamExt;
 use ringscrape_metrics::Exposition;
 use ringscrape_metrics::table::{PUSH_CACHE_BYTES, PUSH_CACHED_SERIES, PUSH_EXEMPLARS_DROPPED};
-use ringscrape_push::{BODY_BYTES_MAX, Counts, Form, Push, Refusal};
+use ringscrape_push::{BODY_BYTES_MAX, Counts, ExtraLabels, Form, Push, Refusal};
 use ringscrape_server::Peer;
 use ringscrape_shard::internal::PushReceiver;
 use senders::{Sender, Senders};
@@ -22,11 +22,18 @@ use std::time::Duration;
 use tokio::sync::{Semaphore, SemaphorePermit};
 use tokio::time::timeout;
 
+/// The path of Prometheus, and those that vmagent has besides.
+pub(crate) const PATHS: [&str; 4] = [
+    "/api/v1/write",
+    "/api/v1/push",
+    "/prometheus/api/v1/write",
+    "/prometheus/api/v1/push",
+];
 const UPLOAD_TIME_MAX: Duration = Duration::from_secs(120);
 /// This is less than Prometheus waits, so that it learns the reason.
 const WRITE_TIME_MAX: Duration = Duration::from_secs(20);
-/// The bodies that wait take at most this part of the memory limit.
-const BODIES_ONE_IN: u64 = 16;
+/// One body takes at most this part of the memory limit, and all that wait take twice as much.
+const BODY_ONE_IN: u64 = 16;
 /// A body of up to this size gets its buffer at once.
 const USUAL_BYTES_MAX: usize = 128 << 10;
 /// Only this much of a header is read.
@@ -39,6 +46,7 @@ pub struct Pushes {
     pub receiver: PushReceiver,
     tenant_header: Option<HeaderName>,
     body_bytes: Semaphore,
+    body_bytes_max: usize,
     senders: Mutex<Senders>,
 }
 
@@ -49,11 +57,12 @@ impl Pushes {
         tenant_header: Option<HeaderName>,
         memory_bytes: u64,
     ) -> Self {
-        let body_bytes = (memory_bytes / BODIES_ONE_IN).min(u32::MAX.into());
+        let body_bytes_max = (memory_bytes / BODY_ONE_IN).min(u32::MAX.into()) as usize;
         Self {
             receiver,
             tenant_header,
-            body_bytes: Semaphore::new(body_bytes as usize),
+            body_bytes: Semaphore::new(2 * body_bytes_max),
+            body_bytes_max,
             senders: Mutex::default(),
         }
     }
@@ -81,13 +90,17 @@ impl Pushes {
         body: Body,
         form: Result<Form, Refusal>,
         tenant: String,
+        query: &str,
     ) -> Result<Counts, Refusal> {
         let upload = timeout(UPLOAD_TIME_MAX, self.read(body)).await;
         let (body, _memory) = upload.or(Err(Refusal::Timeout))??;
+        let parameters = url::form_urlencoded::parse(query.as_bytes());
+        let extra = parameters.filter(|(name, _)| name == "extra_label");
         let written = self.receiver.write(Push {
             body,
             form: form?,
             tenant,
+            extra_labels: ExtraLabels::new(extra.map(|(_, value)| value))?,
         });
         timeout(WRITE_TIME_MAX, written)
             .await
@@ -97,9 +110,7 @@ impl Pushes {
     /// Memory is taken as the bytes arrive, so a client cannot hold any by announcing them.
     async fn read(&self, body: Body) -> Result<(Vec<u8>, SemaphorePermit<'_>), Refusal> {
         let stated_bytes = body.size_hint().lower() as usize;
-        if stated_bytes > BODY_BYTES_MAX {
-            return Err(Refusal::BODY_TOO_LARGE);
-        }
+        self.check_size(stated_bytes)?;
         let take = |len: usize| {
             self.body_bytes
                 .try_acquire_many(len as u32)
@@ -109,13 +120,21 @@ impl Pushes {
         bytes.reserve(stated_bytes.min(USUAL_BYTES_MAX));
         while let Some(chunk) = chunks.next().await {
             let chunk = chunk.or(Err(Refusal::Timeout))?;
-            if bytes.len() + chunk.len() > BODY_BYTES_MAX {
-                return Err(Refusal::BODY_TOO_LARGE);
-            }
+            self.check_size(bytes.len() + chunk.len())?;
             memory.merge(take(chunk.len())?);
             bytes.extend_from_slice(&chunk);
         }
         Ok((bytes, memory))
+    }
+
+    fn check_size(&self, body_bytes: usize) -> Result<(), Refusal> {
+        if body_bytes > BODY_BYTES_MAX {
+            Err(Refusal::BODY_TOO_LARGE)
+        } else if body_bytes > self.body_bytes_max {
+            Err(Refusal::TooLarge("a sixteenth of the memory limit"))
+        } else {
+            Ok(())
+        }
     }
 }
 
@@ -149,7 +168,9 @@ pub(crate) async fn write(request: Request) -> Response {
         agent: text(&header::USER_AGENT),
         tenant: pushes.tenant_header.as_ref().map(text).unwrap_or_default(),
     };
-    let (counts, refusal) = match pushes.take(body, form.clone(), sender.tenant.clone()).await {
+    let query = parts.uri.query().unwrap_or_default();
+    let taken = pushes.take(body, form.clone(), sender.tenant.clone(), query);
+    let (counts, refusal) = match taken.await {
         Ok(counts) => {
             let text = |problem| {
                 format!(

@@ -8,8 +8,7 @@
 use crate::encode::put_metadata;
 use ahash::{AHashMap, AHashSet, RandomState};
 use ringscrape_base::series::AUTOMATIC_NAMES;
-use ringscrape_wal::definition::{Block, Family, FamilyKind, Id, Layout, Route};
-use ringscrape_wal::scrape::Scrape;
+use ringscrape_wal::definition::{Block, Family, FamilyKind, Id, Layout};
 use std::borrow::Borrow;
 use std::hash::{Hash, Hasher};
 use std::mem::take;
@@ -81,21 +80,6 @@ impl Metadata {
             for family in run.block.shared_families() {
                 self.insert(family, || family.clone());
             }
-        }
-    }
-
-    /// Like `observe`. Pushed families may come after their series have been encoded without them.
-    pub(crate) fn observe_record(&mut self, scrape: &Scrape) {
-        let count = self.families.len();
-        self.observe(&scrape.layout);
-        if self.families.len() > count && scrape.route.has(Route::PUSHED) {
-            let families = scrape
-                .layout
-                .runs
-                .iter()
-                .flat_map(|run| run.block.all_families());
-            self.changed
-                .extend(families.map(|family| name_hash(&family.name)));
         }
     }
 

@@ -26,7 +26,7 @@ use crate::interface::figures::{EndpointFigures, ShardFigures};
 use crate::interface::options::ShardOptions;
 use crate::interface::{FromShard, Link, ShardIndex};
 use crate::log::{ledger::Ledger, resting::doubt_end, shard_dir};
-use feeder::Feeder;
+use feeder::{Feeder, Waiting};
 use fence::Fence;
 use line::Line;
 use notices::Notices;
@@ -38,6 +38,7 @@ use ringscrape_remote_write::internal::{
 };
 use ringscrape_remote_write::{Now, QueueOptions};
 use ringscrape_wal::cursor::CursorSet;
+use ringscrape_wal::definition::Target;
 use ringscrape_wal::log::{EndpointCap, Loss, ShardLog};
 use ringscrape_wal::scrape::Position;
 use ringscrape_wal::storage::Storage;
@@ -423,6 +424,13 @@ impl Delivery {
             .iter()
             .flat_map(Outlet::feeders)
             .all(|feeder| feeder.may_stop(now))
+    }
+
+    /// See `EndpointQueue::backlog_from`. `None` if all of the endpoint's backlog counts.
+    pub fn backlog_from(&self, endpoint: &str, target: &Target) -> Option<Position> {
+        let mut outlets = self.outlets.iter();
+        let outlet = outlets.find(|one| one.endpoint.identity.as_str() == endpoint)?;
+        (outlet.live.waiting != Waiting::All).then(|| outlet.live.queue.backlog_from(target))
     }
 
     /// The counters and gauges of each endpoint.

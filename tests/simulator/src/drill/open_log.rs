@@ -13,7 +13,7 @@ use ringscrape_aggregation::{Input, Intake, Scraped, Settings, Takeovers, is_own
 use ringscrape_assignment::shard_of;
 use ringscrape_config::Endpoint;
 use ringscrape_custody::{Reply, ShardQuestion, ShardState};
-use ringscrape_push::{Appender, Destination, Push, Relay};
+use ringscrape_push::{Appender, Backlogs, Destination, Push, Relay};
 use ringscrape_remote_write::Now;
 use ringscrape_remote_write::internal::Outgoing;
 use ringscrape_remote_write::post::PosterReply;
@@ -600,7 +600,11 @@ impl Part {
     fn turn(&mut self, now_ms: Ms) {
         let answer = |to: Answer, result| _ = to.replace(Some(result));
         while self.pushes.has_queued() {
-            (self.pushes).advance(&mut self.log.borrow_mut(), (0, now_ms), answer);
+            let backlogs = Backlogs {
+                adopted_bytes: 0,
+                start_of: &|endpoint, target| self.delivery.backlog_from(endpoint, target),
+            };
+            (self.pushes).advance(&mut self.log.borrow_mut(), &backlogs, now_ms, answer);
             self.driver.write_now();
         }
         let (now, mut due_ms) = (now(now_ms), self.deliver(now_ms));

@@ -126,7 +126,7 @@ impl Batcher {
         let (position, end, scrape) = (entry.position, entry.end, &*entry.scrape);
         let otlp = self.endpoint.otlp();
         if self.endpoint.send_metadata && otlp.is_none() {
-            self.metadata.observe_record(scrape);
+            self.metadata.observe(&scrape.layout);
         }
         let total = positions(scrape);
         let from = taken.min(total);
