@@ -56,6 +56,8 @@ pub(super) struct Search {
     repeats: [usize; 2],
     /// The size of the window before the latest `clear`.
     used: usize,
+    /// Whether `flush` takes its time, because this is how the input is sent each time.
+    pub(super) is_thorough: bool,
 }
 
 impl Search {
@@ -88,11 +90,16 @@ impl Search {
     pub(super) fn flush(&mut self, sink: &mut impl Sink) {
         if self.done < self.window.len() {
             let mut written = self.done;
-            self.search::<true>(sink.len() - self.done, |window, found| {
+            let shift = sink.len() - self.done;
+            let take = |window: &[u8], found: Match| {
                 sink.literal_part(&window[written..], found.start - written);
                 sink.copy(found.end - found.start, found.distance);
                 written = found.end;
-            });
+            };
+            match self.is_thorough {
+                true => self.search::<false>(shift, take),
+                false => self.search::<true>(shift, take),
+            }
             sink.literal(&self.window[written..]);
         }
     }

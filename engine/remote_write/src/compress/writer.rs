@@ -23,8 +23,6 @@ use std::sync::Arc;
 const COMMON_ONE_IN: usize = 5;
 /// Fewer series are not recorded. They gain too much by copying from the rest of the body.
 const RECORDED_SERIES_MIN: usize = 128;
-/// The same for pushed series, which a sender divides among its queues.
-const RECORDED_PUSHED_MIN: usize = 48;
 /// A recording ends before a block that may take it beyond this many series. When one of its series
 /// changes, all are searched again.
 const RECORDED_SERIES_SOFT: usize = 1_800;
@@ -148,6 +146,7 @@ impl<S: Sink> Writer<S> {
     ) -> Counts {
         self.series += range.len();
         self.search.flush(&mut self.sink);
+        self.search.is_thorough = scrape.route.has(Route::PUSHED);
         let mut encoder = Encoder::new(scrape, target, options);
         let (start, len_end) = (self.len(), options.len_end(self.len()));
         let (parts, mut ids) = (
@@ -225,20 +224,18 @@ impl<S: Sink> Writer<S> {
     ) -> Vec<Section<'a>> {
         let common = series_in(parts.iter().filter(|part| part.is_common));
         let uses_dictionary = COMMON_ONE_IN * common >= series_in(parts.iter());
-        // Pushes end anywhere among a target's series, so only whole blocks come again.
+        // Pushes end anywhere among a target's series, so only short runs of them come again.
         let is_pushed = encoder.scrape.route.has(Route::PUSHED);
         let may_record = |part: &Part<'_>| {
-            let is_cut = is_pushed && part.entries() != (0..part.block.labels.count());
-            !(is_cut || uses_dictionary && part.is_common)
+            !(is_pushed || uses_dictionary && part.is_common)
                 && encoder.has_only_floats(part.positions.clone())
         };
         let mut sections = Vec::with_capacity(parts.len());
         while !parts.is_empty() {
-            let (count, series) =
-                recordable(if is_pushed { &parts[..1] } else { parts }, may_record);
+            let (count, series) = recordable(parts, may_record);
             let own;
             (own, parts) = parts.split_at(count.max(1));
-            if series >= RECORDED_SERIES_MIN || is_pushed && series >= RECORDED_PUSHED_MIN {
+            if series >= RECORDED_SERIES_MIN {
                 sections.push(Section::Recorded(own));
                 continue;
             }
