@@ -6,6 +6,8 @@ use std::collections::BTreeMap;
 
 /// The most bytes of labels in one series.
 const SERIES_BYTES_MAX: usize = 1 << 20;
+/// The most bytes of extra labels, which each sample of a request gets.
+const EXTRA_BYTES_MAX: usize = 4 << 10;
 /// How much of a series an error shows.
 const SHOWN_BYTES_MAX: usize = 300;
 
@@ -27,7 +29,7 @@ impl ExtraLabels {
     /// Reads the values of the parameter `extra_label`. The last one for a name counts.
     ///
     /// # Errors
-    /// One is not of the form `NAME=VALUE`.
+    /// One is not of the form `NAME=VALUE`, or they are too large.
     pub fn new(values: impl Iterator<Item = impl AsRef<str>>) -> Result<Self, Refusal> {
         let parse = |text: &str| match text.split_once('=') {
             Some((name, value)) if !name.is_empty() => Ok((name.into(), value.into())),
@@ -37,7 +39,11 @@ impl ExtraLabels {
             ))),
         };
         let labels = values.map(|text| parse(text.as_ref()));
-        labels.collect::<Result<_, _>>().map(Self)
+        let labels = Self(labels.collect::<Result<_, _>>()?);
+        match labels.encoded().len() > EXTRA_BYTES_MAX {
+            true => Err(Refusal::TooLarge("4 KiB in extra_label")),
+            false => Ok(labels),
+        }
     }
 
     /// What tells their series from those of a request with other extra labels.

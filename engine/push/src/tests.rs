@@ -309,6 +309,8 @@ fn extra_labels_replace_those_of_a_series_and_tell_equal_requests_apart() {
         }
     }
     assert_eq!(ids.len(), 3);
+    let long = ExtraLabels::new([format!("a={}", "b".repeat(5_000))].iter());
+    assert_eq!(long.unwrap_err().status(), 413);
 }
 
 #[test]

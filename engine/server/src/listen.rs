@@ -34,8 +34,9 @@ const IDLE: Duration = Duration::from_secs(120);
 /// How long a running request may go on after its connection's TLS settings or certificate became
 /// invalid.
 const GRACE_PERIOD: Duration = Duration::from_secs(120);
-/// The size of a connection's read buffer, which an idle one keeps. A request's head must fit.
-const BUFFER_BYTES_MAX: usize = 32 << 10;
+/// The size of a connection's read buffer, which an idle one keeps. A request's head must fit, with
+/// a URL of 64 KiB.
+const BUFFER_BYTES_MAX: usize = 80 << 10;
 /// Pause after an accept error that affects more than one connection, such as too many open files.
 const ACCEPT_PAUSE: Duration = Duration::from_secs(1);
 

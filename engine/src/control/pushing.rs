@@ -12,7 +12,7 @@ use tracing::warn;
 /// The most connections that senders get, which is also at most a quarter of the open files.
 const CONNECTIONS_MAX: u64 = 16_384;
 /// An estimate of an idle connection's memory. All of them may take a quarter of the limit.
-const CONNECTION_BYTES: u64 = 64 << 10;
+const CONNECTION_BYTES: u64 = 128 << 10;
 
 /// The control loop's side of `--web.enable-remote-write-receiver`.
 pub(crate) struct Pushing {

@@ -9,10 +9,11 @@
 //! of a target in order, however fences overlap.
 
 use super::fences::Gate;
-use super::pushed_backlog::backlog_ms;
+use super::fronts::CURRENT_MS;
 use crate::read::source::{LogSource, Next};
+use ringscrape_wal::definition::Route;
 use ringscrape_wal::outline::Outline;
-use ringscrape_wal::scrape::Position;
+use ringscrape_wal::scrape::{Position, Scrape};
 use ringscrape_wal::tail::Entry;
 use std::collections::BTreeMap;
 
@@ -50,6 +51,15 @@ impl Record {
             backlog_ms: None,
         }
     }
+}
+
+/// The time of a pushed record's newest sample, if that was old when it arrived.
+#[inline]
+fn backlog_ms(scrape: &Scrape) -> Option<i64> {
+    let sides = scrape.sides.as_ref()?;
+    let times = || sides.timestamps.iter().map(|side| side.timestamp_ms);
+    let is_old = |at_ms: i64| scrape.timestamp_ms.saturating_sub(at_ms) > CURRENT_MS;
+    (scrape.route.has(Route::PUSHED) && times().all(is_old)).then(|| times().max())?
 }
 
 #[derive(Debug)]

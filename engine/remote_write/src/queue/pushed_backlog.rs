@@ -4,20 +4,10 @@
 //! nothing. Such backlogs have `fronts` of their own, by the times of their samples. A target that
 //! has to wait gets a lane, so that the head goes on to other senders and to scrapes.
 
-use super::fronts::{CURRENT_MS, LEAD_MS, STRIDE_MS};
+use super::fronts::{LEAD_MS, STRIDE_MS};
 use super::lanes::Record;
-use ringscrape_wal::definition::Route;
-use ringscrape_wal::scrape::{Position, Scrape};
+use ringscrape_wal::scrape::Position;
 use std::collections::BTreeMap;
-
-/// The time of a pushed record's newest sample, if that was old when it arrived.
-#[inline]
-pub(super) fn backlog_ms(scrape: &Scrape) -> Option<i64> {
-    let sides = scrape.sides.as_ref()?;
-    let times = || sides.timestamps.iter().map(|side| side.timestamp_ms);
-    let is_old = |at_ms: i64| scrape.timestamp_ms.saturating_sub(at_ms) > CURRENT_MS;
-    (scrape.route.has(Route::PUSHED) && times().all(is_old)).then(|| times().max())?
-}
 
 /// A stream's side of these fronts. All times are those of samples.
 #[derive(Debug, Default)]
