@@ -54,8 +54,7 @@ pub fn router_with(
         sites,
         inspector,
     };
-    let with_push = |router: Router<_>, path| router.route(path, any(push::write));
-    (push::PATHS.into_iter().fold(monitoring_routes(), with_push))
+    monitoring_routes()
         // vmagent's names for the probes.
         .route("/health", get(healthy))
         .route("/ready", get(ready))
@@ -75,6 +74,11 @@ pub fn router_with(
         .route("/api/v1/status/flags", get(status::flags))
         .route("/api/v1/status/runtimeinfo", get(status::runtime_info))
         .route("/api/v1/pushes", get(push::show))
+        .route("/api/v1/write", any(push::write))
+        // vmagent's other paths for remote write.
+        .route("/api/v1/push", any(push::write))
+        .route("/prometheus/api/v1/write", any(push::write))
+        .route("/prometheus/api/v1/push", any(push::write))
         .route("/version", get(version))
         .merge(cluster::routes())
         .merge(configs::routes())

@@ -102,7 +102,10 @@ pub(super) async fn take_turn(
         // `/-/quit` relies on this thread to write its answer before it raises the signal.
         "/-/healthy" | "/health" | "/-/quit" => return next.run(request).await,
         // Pushes have turns and memory of their own.
-        path if crate::push::PATHS.contains(&path) => return next.run(request).await,
+        "/api/v1/write"
+        | "/api/v1/push"
+        | "/prometheus/api/v1/write"
+        | "/prometheus/api/v1/push" => return next.run(request).await,
         "/-/ready" | "/ready" => return run_here(&turns.ready, request, next).await,
         "/metrics" => return run_here(&turns.metrics, request, next).await,
         path if reads && visits_all_targets(path) => &turns.targets,

@@ -16,6 +16,7 @@ mod mount;
 mod passwords;
 mod room;
 mod sites;
+mod small_reads;
 #[cfg(test)]
 mod tests;
 

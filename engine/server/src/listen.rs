@@ -5,6 +5,7 @@
 use super::figures::Figures;
 use super::handshake;
 use super::room::{Connection, Connections};
+use super::small_reads::SmallReads;
 use super::{Peer, Site, Sites};
 use axum::Router;
 use axum::http::Request;
@@ -34,9 +35,8 @@ const IDLE: Duration = Duration::from_secs(120);
 /// How long a running request may go on after its connection's TLS settings or certificate became
 /// invalid.
 const GRACE_PERIOD: Duration = Duration::from_secs(120);
-/// The size of a connection's read buffer, which an idle one keeps. A request's head must fit, with
-/// a URL of 64 KiB.
-const BUFFER_BYTES_MAX: usize = 80 << 10;
+/// The most that a request's head may take, with a URL of 64 KiB.
+const HEAD_BYTES_MAX: usize = 80 << 10;
 /// Pause after an accept error that affects more than one connection, such as too many open files.
 const ACCEPT_PAUSE: Duration = Duration::from_secs(1);
 
@@ -137,10 +137,10 @@ async fn serve_requests(
     let serving = http1::Builder::new()
         .timer(TokioTimer::new())
         .header_read_timeout(IDLE)
-        .max_buf_size(BUFFER_BYTES_MAX)
+        .max_buf_size(HEAD_BYTES_MAX)
         // Do not copy answers: the router learns that one is sent when its bytes are dropped.
         .writev(true)
-        .serve_connection(TokioIo::new(stream), service);
+        .serve_connection(TokioIo::new(SmallReads(stream)), service);
     let mut serving = pin!(serving);
     let ended = async {
         tokio::select! {

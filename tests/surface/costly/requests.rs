@@ -20,8 +20,13 @@ const PLAIN: &str = "/ /-/healthy /-/ready /metrics /version /cardinality /clust
     /api/v1/pushes";
 /// Routes whose purpose is to stop a node's scrapes.
 const STOPPING: [&str; 2] = ["/-/quit", "/api/v1/cluster/drain"];
-/// `push/load.rs` has the costliest requests to this route, which are not text.
-const PUSH: &str = "/api/v1/write";
+/// `push/load.rs` has the costliest requests to these routes, which are not text.
+const PUSH: [&str; 4] = [
+    "/api/v1/write",
+    "/api/v1/push",
+    "/prometheus/api/v1/write",
+    "/prometheus/api/v1/push",
+];
 
 pub(super) struct Request {
     method: &'static str,
@@ -170,7 +175,7 @@ fn every_route_has_its_costliest_request() {
     assert!(routes.len() > 50, "the routes have moved: {routes:?}");
     let requests = costliest();
     let paths = requests.iter().filter_map(|one| one.path.split('?').next());
-    for path in paths.chain(STOPPING).chain([PUSH]) {
+    for path in paths.chain(STOPPING).chain(PUSH) {
         routes.retain(|route| {
             let mut parts = route.split('/').zip(path.split('/'));
             route.split('/').count() != path.split('/').count()

@@ -22,13 +22,6 @@ use std::time::Duration;
 use tokio::sync::{Semaphore, SemaphorePermit};
 use tokio::time::timeout;
 
-/// The path of Prometheus, and those that vmagent has besides.
-pub(crate) const PATHS: [&str; 4] = [
-    "/api/v1/write",
-    "/api/v1/push",
-    "/prometheus/api/v1/write",
-    "/prometheus/api/v1/push",
-];
 const UPLOAD_TIME_MAX: Duration = Duration::from_secs(120);
 /// This is less than Prometheus waits, so that it learns the reason.
 const WRITE_TIME_MAX: Duration = Duration::from_secs(20);

@@ -4,7 +4,7 @@
 //! nothing. Such backlogs have `fronts` of their own, by the times of their samples. A target that
 //! has to wait gets a lane, so that the head goes on to other senders and to scrapes.
 
-use super::fronts::{LEAD_MS, STRIDE_MS};
+use super::fronts::{LEAD_MS, Limit, STRIDE_MS};
 use super::lanes::Record;
 use ringscrape_wal::scrape::Position;
 use std::collections::BTreeMap;
@@ -14,6 +14,8 @@ use std::collections::BTreeMap;
 pub(super) struct PushedBacklog {
     /// Later samples wait. `None` if waiting would save nothing.
     until_ms: Option<i64>,
+    /// The samples that are being tried, to tell a queue that is stuck from an outage.
+    tried_ms: Option<i64>,
     /// For each stride with samples on their way, the position of its last record.
     admitted: BTreeMap<i64, Position>,
     /// The first record of each target that waits, by its time and the target's key.
@@ -65,9 +67,12 @@ impl PushedBacklog {
         self.told_ms.is_some()
     }
 
-    /// Whether samples after this time have been admitted.
-    pub(super) fn is_beyond(&self, until_ms: i64) -> bool {
-        self.newest_ms > until_ms
+    /// How far the backlog may go. If it may try, and has sent all else, that includes the oldest
+    /// samples that wait.
+    pub(super) fn until_ms_with_try(&mut self, limit: Limit) -> i64 {
+        let next_ms = self.waits_at_ms().filter(|_| self.admitted.is_empty());
+        self.tried_ms = self.tried_ms.or(next_ms).filter(|_| limit.may_try);
+        limit.until_ms.max(self.tried_ms.unwrap_or(i64::MIN))
     }
 
     /// The time of the oldest unsent samples, which the caller tells the other queues. All that was

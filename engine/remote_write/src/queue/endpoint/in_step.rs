@@ -60,14 +60,10 @@ fn keep_pushed_in_step(
     let is_current = now.unix_ms.saturating_sub(newest_ms) <= CURRENT_MS;
     stores.tell(own, key, front_ms.filter(|_| !is_current), now);
     let limit = stores.limit((key, key), patience_ms, now);
-    let until_ms = match (limit, stream.step.pushed.waits_at_ms()) {
-        (Some(limit), Some(at_ms)) if limit.may_try => {
-            let has_tried = stream.step.pushed.is_beyond(limit.until_ms);
-            Some(limit.until_ms.max(if has_tried { 0 } else { at_ms }))
-        }
-        (Some(limit), _) => Some(limit.until_ms),
+    let until_ms = match limit {
+        Some(limit) => Some(stream.step.pushed.until_ms_with_try(limit)),
         // The first samples of the next backlog set its limit.
-        (None, _) => (front_ms.is_none() && !is_current).then_some(i64::MAX),
+        None => (front_ms.is_none() && !is_current).then_some(i64::MAX),
     };
     stream.set_pushed_limit(until_ms);
     front_ms.and(limit)
