@@ -5,11 +5,11 @@
 
 use std::io::{IoSlice, Result};
 use std::pin::Pin;
-use std::task::{Context, Poll, ready};
-use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
+use std::task::{Context, Poll};
+use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, ReadBuf};
 
 /// No read fills a buffer of 32 KiB.
-const READ_BYTES_MAX: usize = (32 << 10) - 1;
+const READ_BYTES_MAX: u64 = (32 << 10) - 1;
 
 /// A stream that is read in small pieces.
 pub(super) struct SmallReads<S>(pub(super) S);
@@ -20,12 +20,7 @@ impl<S: AsyncRead + Unpin> AsyncRead for SmallReads<S> {
         context: &mut Context<'_>,
         buffer: &mut ReadBuf<'_>,
     ) -> Poll<Result<()>> {
-        let room = buffer.remaining().min(READ_BYTES_MAX);
-        let mut piece = ReadBuf::new(buffer.initialize_unfilled_to(room));
-        ready!(Pin::new(&mut self.0).poll_read(context, &mut piece))?;
-        let len = piece.filled().len();
-        buffer.advance(len);
-        Poll::Ready(Ok(()))
+        Pin::new(&mut (&mut self.0).take(READ_BYTES_MAX)).poll_read(context, buffer)
     }
 }
 

@@ -15,18 +15,29 @@ use super::{assert_nothing_lost, keeper, now_ms, one_endpoint, push, snappy, sta
 use super::{to_prometheus, try_push};
 use crate::LIMIT;
 
-/// Pushes more than the size limit. All must arrive, and what is stuck must be counted as lost.
+/// Pushes until the size limit has deleted what is stuck. All that is pushed must arrive.
 fn assert_flows(relay: &Running, headers: &[(&str, &str)], recorder: &Recorder) {
-    for instance in 0..300 {
-        push(relay.address, headers, &request(instance, 1_000, now_ms())).expect(204);
+    // The first is for the limit of the whole WAL, and the second for that of an endpoint.
+    let has_lost = || {
+        relay.metric("ringscrape_wal_lost_samples_total", &[]) > 0.0
+            || relay.metric("ringscrape_remote_storage_books", &["lost"]) > 0.0
+    };
+    let (from_ms, mut rounds) = (now_ms(), 0);
+    wait::until_true("the loss is counted", 4 * LIMIT, || {
+        rounds += 1;
+        let of = |n: u64| {
+            let (instance, own) = ((n % 8).to_string(), n.to_string());
+            let labels = [("__name__", "x"), ("instance", &instance), ("n", &own)];
+            // The values do not compress.
+            let bits = (rounds << 20 | n).wrapping_mul(0x9e37_79b9_7f4a_7c15) >> 2;
+            series(&labels, &[(bits, from_ms + rounds as i64)])
+        };
+        let raw = Vec::from_iter((0..10_000).flat_map(of));
+        push(relay.address, headers, &raw).expect(204);
         // A sender that is faster than the receiver would fill the WAL by itself.
-        let arrived = instance.saturating_sub(4) as usize * 1_000;
-        wait::until_true("the receiver keeps up", LIMIT, || {
-            recorder.with("w", <[_]>::len) >= arrived
-        });
-    }
-    recorder.wait_for("w", 300_000, |one| one.name() == "pushed");
-    relay.wait_for_metric("ringscrape_remote_storage_books", &["lost"], 1.0);
+        recorder.wait_for("w", rounds as usize * 10_000, |one| one.name() == "x");
+        has_lost()
+    });
 }
 
 #[test]
