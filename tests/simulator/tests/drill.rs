@@ -43,6 +43,7 @@ const RARE: &[u64] = &[
 ];
 
 const RARE_SHAPED: &[u64] = &[
+    77001507,  // All stop, and one disk has room again just too late for the checkpoint.
     7101384,   // A promise of inputs comes back to the node that has made it.
     1077,      // Two clusters are founded after a restart of all nodes, and scrape one slot each.
     285,       // A removed target with timestamps of its own is revived on another node.

@@ -88,7 +88,8 @@ pub(super) struct Books {
     pub(super) results_lost: Vec<(Ms, Ms)>,
     /// The nodes whose own staleness markers may be among those, and when they were lost.
     pub(super) markers_lost: Vec<(NodeId, Ms)>,
-    /// Those of the `stops` whose disks were thrown away while no node could take their targets.
+    /// Those of the `stops` whose disks were full, or were thrown away while no node could take
+    /// their targets.
     pub(super) inputs_lost: Vec<(NodeId, Ms)>,
     /// When a node with a new disk gave up looking for peers, because none was running.
     pub(super) founded_anew_ms: Option<Ms>,

@@ -297,6 +297,10 @@ impl Drill {
     fn stop_shards(&mut self, id: NodeId, until_ms: Ms) {
         self.note(id, format_args!("stops"));
         self.books.stops.push((id, self.now_ms));
+        // The checkpoint is saved now, even if the disk has room again before the process ends.
+        if self.is_disk_full(id) {
+            self.books.inputs_lost.push((id, self.now_ms));
+        }
         let node = &mut self.nodes[id];
         node.phase = Phase::Stopping(until_ms);
         node.run.stop(node.state.timeline());
