@@ -89,7 +89,8 @@ impl<'a> Labels<'a> {
         if !extra.0.is_empty() {
             let is_replaced = |name| str::from_utf8(name).is_ok_and(|it| extra.0.contains_key(it));
             self.0.retain(|label| !is_replaced(label.0));
-            (self.0).extend(extra.iter().filter(|label| !label.1.is_empty()));
+            self.0
+                .extend(extra.iter().filter(|label| !label.1.is_empty()));
             self.0.sort_unstable();
         }
         !extra.0.is_empty()

@@ -363,7 +363,9 @@ impl Visitor for Reading<'_> {
     ) -> Result<(), Refusal> {
         let is_misdated = |one: &mut Sample| one.timestamp_ms.unsigned_abs() >= TIMESTAMP_MS_MAX;
         for _ in series.samples.extract_if(.., is_misdated) {
-            (series.invalid).push("has a timestamp that is not in milliseconds");
+            series
+                .invalid
+                .push("has a timestamp that is not in milliseconds");
         }
         if let Some(problem) = series.invalid.first() {
             self.leave_out(series.invalid.len(), &Labels::read(labels)?, problem);

@@ -543,7 +543,8 @@ impl Shard {
                 start_of: &|_, _| self.backlog_from,
             };
             let answer = |(), one| self.answers.push(one);
-            (self.appender).advance(&mut self.log, &backlogs, NOW_MS, answer);
+            self.appender
+                .advance(&mut self.log, &backlogs, NOW_MS, answer);
             turns += 1;
         }
         turns

@@ -286,7 +286,8 @@ impl Shard {
             start_of: &|endpoint, target| self.delivery.backlog_from(endpoint, target),
         };
         let mut log = self.log.borrow_mut();
-        (self.pushes).advance(&mut log, &backlogs, clock::now_ms(), PushReply::send);
+        self.pushes
+            .advance(&mut log, &backlogs, clock::now_ms(), PushReply::send);
         drop(log);
         // A sender has only one request in flight for each of its queues.
         if self.pushes.is_waiting() {

@@ -60,7 +60,8 @@ impl PushedBacklog {
 
     /// Begins anew for another receiver.
     pub(super) fn forget_taken(&mut self) {
-        (self.newest_ms, self.newest_taken_ms) = (0, 0);
+        self.newest_ms = 0;
+        self.newest_taken_ms = 0;
     }
 
     pub(super) fn has_front(&self) -> bool {

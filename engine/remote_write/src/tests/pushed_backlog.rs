@@ -99,7 +99,9 @@ impl Relay {
         let (free, mut out) = (shard.queue.requests_free(4), Vec::new());
         shard.queue.poll(&mut shard.log, now, free, &mut out);
         let due_ms = self.now_ms + shard.latency_ms;
-        (shard.in_flight).extend(out.into_iter().map(|one| (due_ms, one.request)));
+        shard
+            .in_flight
+            .extend(out.into_iter().map(|one| (due_ms, one.request)));
         let is_due = |(at_ms, _): &mut (i64, _)| *at_ms <= self.now_ms;
         for (_, request) in Vec::from_iter(shard.in_flight.extract_if(.., is_due)) {
             let failure = self.shards[index].failure.clone();

@@ -604,7 +604,8 @@ impl Part {
                 adopted_bytes: 0,
                 start_of: &|endpoint, target| self.delivery.backlog_from(endpoint, target),
             };
-            (self.pushes).advance(&mut self.log.borrow_mut(), &backlogs, now_ms, answer);
+            self.pushes
+                .advance(&mut self.log.borrow_mut(), &backlogs, now_ms, answer);
             self.driver.write_now();
         }
         let (now, mut due_ms) = (now(now_ms), self.deliver(now_ms));
