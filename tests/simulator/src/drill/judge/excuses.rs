@@ -143,7 +143,7 @@ impl Drill {
         restart.map_or(0..0, |one| one.from_ms..one.to_ms + self.world.interval_ms)
     }
 
-    fn scrapes_of(&self, instance: usize) -> impl DoubleEndedIterator<Item = &Record> {
+    pub(super) fn scrapes_of(&self, instance: usize) -> impl DoubleEndedIterator<Item = &Record> {
         let records = self.books.records.iter();
         records.filter(move |one| one.target.instance == instance && one.samples != 0)
     }

@@ -27,6 +27,16 @@ fn allows(fault: &Fault, at_ms: Ms) -> bool {
 }
 
 impl Drill {
+    /// When the catch-up after an outage can begin at full speed. Each lost reply delays a chain of
+    /// WALs by 15 s.
+    fn catch_up_from(&self, outage: &Fault) -> Ms {
+        let delays = |fault: &&Fault| {
+            fault.kind == Kind::LostAnswers && (fault.from_ms..fault.to_ms).contains(&outage.to_ms)
+        };
+        let ends = self.faults.iter().filter(delays).map(|fault| fault.to_ms);
+        ends.fold(outage.to_ms, Ms::max)
+    }
+
     pub(super) fn check_freshness(&mut self) {
         let now_ms = self.now_ms;
         if now_ms < START_MS + self.warm_ms || self.faults.iter().any(|one| allows(one, now_ms)) {
@@ -47,8 +57,9 @@ impl Drill {
                 });
                 let newest_ms = newest[0].max(newest[1]);
                 let catch_up_ms = CATCH_UP_MS + self.long.catch_up_ms;
-                let is_down =
-                    |one: &Fault| (one.from_ms..one.to_ms + catch_up_ms).contains(&now_ms);
+                let is_down = |one: &Fault| {
+                    (one.from_ms..self.catch_up_from(one) + catch_up_ms).contains(&now_ms)
+                };
                 if now_ms - newest_ms > 2 * self.world.interval_ms + SEND_MS
                     && !self.outage_of(index, instance).is_some_and(is_down)
                 {

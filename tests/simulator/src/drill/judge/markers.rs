@@ -47,8 +47,8 @@ impl Drill {
         for (index, store) in self.stores.iter().enumerate() {
             for instance in 0..self.world.lives.len() {
                 let [first, relabelled] = [false, true].map(|it| seen(store, instance, it));
-                self.check_series((index, instance), (&first, &relabelled), watch);
-                self.check_series((index, instance), (&relabelled, &first), watch);
+                self.check_series((index, instance), false, (&first, &relabelled), watch);
+                self.check_series((index, instance), true, (&relabelled, &first), watch);
             }
         }
     }
@@ -58,6 +58,7 @@ impl Drill {
     fn check_series(
         &self,
         (store, instance): (usize, usize),
+        is_relabelled: bool,
         (stored, others): (&[Seen], &[Seen]),
         watch: &mut Watch,
     ) {
@@ -91,8 +92,11 @@ impl Drill {
                 let was_paused = self.is_around(&SILENCES, next.timestamp_ms);
                 let end_ms = next.timestamp_ms + i64::from(was_paused) * self.world.interval_ms;
                 let has_ended = removed_ms.is_some_and(|at_ms| at_ms <= end_ms)
-                    || relabelled_ms(last_ms - self.world.interval_ms)
-                        .is_some_and(|at_ms| at_ms < again_ms);
+                    || self.scrapes_of(instance).any(|scrape| {
+                        let between = last_ms - self.world.interval_ms..again_ms;
+                        scrape.target.is_relabelled != is_relabelled
+                            && between.contains(&scrape.timestamp_ms)
+                    });
                 if !has_ended {
                     let spot = (instance, next.timestamp_ms);
                     watch.add(
