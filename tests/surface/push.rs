@@ -56,8 +56,14 @@ fn one_endpoint(url: &str, keys: &str) -> String {
     format!("remote_write: [{{url: '{url}', {SOON}, {keys}}}]\n")
 }
 
+/// Returns once each shard has opened its WAL. Until then a push may get 503.
 pub(crate) fn start(config: &str, flags: &[&str]) -> Running {
-    Running::start_temp(Engine::Ringscrape, config, &[&[FLAG], flags].concat()).ready()
+    let relay = Running::start_temp(Engine::Ringscrape, config, &[&[FLAG], flags].concat()).ready();
+    let shards = relay.wait_for_metric("ringscrape_shards", &[], 1.0) as usize;
+    wait::until_true("each WAL is open", LIMIT, || {
+        relay.process.log().matches("WAL opened").count() >= shards
+    });
+    relay
 }
 
 /// Waits until all is sent, and checks the counters that the alerts on losses watch.

@@ -169,7 +169,6 @@ fn idle_connections_stay_within_the_memory_limit() {
 fn the_senders_of_a_vmagent_keep_their_paths_labels_and_types() {
     let recorder = Recorder::start();
     let relay = start(&one_endpoint(&recorder.url("w"), ""), &[]);
-    push(relay.address, &[], &[]).expect(204);
     let body = snappy(&series(&[("__name__", "x"), ("site", "own")], &[(0, 1)]));
     let post = |path: &str, kind| {
         let headers = [("Content-Type", kind)];
