@@ -33,6 +33,8 @@ impl Mark {
 pub(super) trait Sink {
     /// The estimated bits of a match against another scrape of the request.
     const FAR_BITS: u32;
+    /// Whether a match is cheap if it has the offset of the one before, however far that is.
+    const REPEATS_OFFSETS: bool;
 
     /// The number of uncompressed bytes written so far.
     fn len(&self) -> usize;

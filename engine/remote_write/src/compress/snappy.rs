@@ -191,6 +191,7 @@ fn put_match(room: &mut Room, at: u8, len: usize, distance: u32) -> usize {
 
 impl Sink for SnappyStream {
     const FAR_BITS: u32 = 36;
+    const REPEATS_OFFSETS: bool = false;
 
     #[inline]
     fn len(&self) -> usize {

@@ -5,6 +5,7 @@
 //! cached (see `tests/compress.rs`).
 
 use super::dictionary::{Dictionary, Known, SeriesId};
+use super::like::{LikeScrapes, Plain};
 use super::recorded::{Key, Recorder, Recordings, Samples, Scratch, TIMESTAMPS_MS};
 use super::search::Search;
 use super::sink::Sink;
@@ -80,6 +81,7 @@ enum Section<'a> {
 #[derive(Debug, Default)]
 pub(super) struct Writer<S> {
     sink: S,
+    like: LikeScrapes,
     dictionary: Dictionary,
     search: Search,
     recordings: Recordings,
@@ -100,17 +102,22 @@ impl<S: Sink> Writer<S> {
     }
 
     pub(super) fn memory_bytes(&self) -> usize {
-        self.recordings.memory_bytes() + self.dictionary.memory_bytes() + self.search.memory_bytes()
+        self.like.memory_bytes()
+            + self.recordings.memory_bytes()
+            + self.dictionary.memory_bytes()
+            + self.search.memory_bytes()
     }
 
     pub(super) fn sweep(&mut self) {
         self.recordings.sweep();
         self.dictionary.sweep();
         self.recorder = Recorder::default();
+        self.like = LikeScrapes::default();
     }
 
     pub(super) fn clear(&mut self) {
         self.sink.clear();
+        self.like.start_request();
         self.dictionary.start_request(take(&mut self.series));
         self.search.clear();
     }
@@ -148,21 +155,56 @@ impl<S: Sink> Writer<S> {
         self.search.flush(&mut self.sink);
         self.search.is_thorough = scrape.route.has(Route::PUSHED);
         let mut encoder = Encoder::new(scrape, target, options);
-        let (start, len_end) = (self.len(), options.len_end(self.len()));
-        let (parts, mut ids) = (
-            self.parts(&encoder, &range, relabelled),
-            take(&mut self.ids),
-        );
-        let sections = self.sections(&encoder, &parts, &mut ids);
-        let has_ids =
-            !ids.is_empty() && (self.dictionary).start_scrape(start, scrape.timestamp_ms, target);
+        let start = self.len();
+        let len_end = options.len_end(start);
+        let parts = self.parts(&encoder, &range, relabelled);
+        let is_common = S::REPEATS_OFFSETS && parts.iter().all(|part| part.is_common);
+        let stamp = encoder.stamp.clone();
+        let values = is_common.then(|| encoder.plain_values(range.clone()));
+        let plain = values.flatten().map(|values| Plain {
+            runs: parts.iter().map(|part| (&**part.block, part.entries())),
+            target,
+            stamp: &stamp,
+            values,
+        });
+        let copied = plain
+            .as_ref()
+            .and_then(|plain| self.like.write(&mut self.sink, plain, len_end - start));
+        let stopped = match copied {
+            Some(written) => {
+                encoder.count(written, range.len() as u32 - written, scrape.timestamp_ms);
+                None
+            }
+            None => self.write_parts(&mut encoder, &parts, len_end, stop),
+        };
+        if let Some(plain) = plain.filter(|_| stopped.is_none()) {
+            self.like.keep(&plain, start..self.sink.len());
+        }
+        encoder.finish(stopped.unwrap_or(range.end))
+    }
+
+    /// Returns the position at which it stopped, if the body has reached `len_end`.
+    fn write_parts(
+        &mut self,
+        encoder: &mut Encoder<'_>,
+        parts: &[Part<'_>],
+        len_end: usize,
+        stop: Stop,
+    ) -> Option<u32> {
+        let mut ids = take(&mut self.ids);
+        let sections = self.sections(encoder, parts, &mut ids);
+        let timestamp_ms = encoder.scrape.timestamp_ms;
+        let has_ids = !ids.is_empty()
+            && self
+                .dictionary
+                .start_scrape(self.len(), timestamp_ms, encoder.target);
         let stopped = sections.into_iter().find_map(|section| {
             let room = len_end.saturating_sub(self.len());
             let (parts, written) = match section {
-                Section::Recorded(parts) => (parts, self.write_recorded(&mut encoder, parts, room)),
+                Section::Recorded(parts) => (parts, self.write_recorded(encoder, parts, room)),
                 Section::Known(part, known, first) if has_ids => {
                     let known = (known, &ids[first..][..part.positions.len()]);
-                    let written = self.write_known(&mut encoder, part, known, room);
+                    let written = self.write_known(encoder, part, known, room);
                     (
                         std::slice::from_ref(part),
                         written.ok_or(Unwritten::NotCached),
@@ -177,7 +219,7 @@ impl<S: Sink> Writer<S> {
                 Err(Unwritten::NoRoom) if stop == Stop::MaybeBefore && self.len() > room => {
                     Some(parts[0].positions.start)
                 }
-                Err(_) => self.write_searched(&mut encoder, parts, len_end),
+                Err(_) => self.write_searched(encoder, parts, len_end),
             }
         });
         self.dictionary.flush(&mut self.sink);
@@ -185,7 +227,7 @@ impl<S: Sink> Writer<S> {
         self.search.flush(&mut self.sink);
         ids.clear();
         self.ids = ids;
-        encoder.finish(stopped.unwrap_or(range.end))
+        stopped
     }
 
     /// Lists the parts of the scrape within `range`. In a loop of its own, the CPU waits for the

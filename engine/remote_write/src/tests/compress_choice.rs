@@ -296,3 +296,23 @@ fn the_dictionary_serves_on_after_gigabytes() {
     }
     assert!(bodies.len() < 60, "{}", bodies.len());
 }
+
+#[test]
+fn a_scrape_that_is_like_an_earlier_one_costs_little_more_than_its_differences() {
+    let first = host(0, "eu");
+    let replica = |number: u32| {
+        let instance = format!("10.0.0.{number}:9100");
+        let labels = [("instance", &*instance), ("job", "app"), ("pod", "app")];
+        let mut scrape = with_labels(first.clone(), &labels);
+        scrape.values[number as usize] += 1.0;
+        scrape
+    };
+    let mut batch = Batch::default();
+    batch.make_common(&first);
+    send(&mut batch, &Vec::from_iter((10..20).map(replica)));
+    let [(_, _), (one, _)] = send(&mut batch, &[replica(10)]);
+    let [(_, _), (five, _)] = send(&mut batch, &Vec::from_iter((10..15).map(replica)));
+    // Each series has one other digit.
+    let series = 4 * first.layout.len as usize;
+    assert!(five - one < 2 * series, "{five} - {one} for {series}");
+}

@@ -106,6 +106,7 @@ impl ZstdStream {
 
 impl Sink for ZstdStream {
     const FAR_BITS: u32 = 27;
+    const REPEATS_OFFSETS: bool = true;
 
     #[inline(always)]
     fn len(&self) -> usize {
