@@ -60,7 +60,7 @@ pub(super) struct Bench {
     /// With an aggregation rule, the samples of a scrape, since most never reach the receiver.
     aggregated: Option<u64>,
     /// How long to wait for the first sample, and then for samples of every target.
-    pub(super) timeout: Duration,
+    timeout: Duration,
 }
 
 impl Bench {

@@ -28,8 +28,6 @@ const MISSED_MAX: f64 = 0.01;
 const FULL: f64 = 0.95;
 /// A result is unreliable if other programs use more than this share of a core.
 const OTHERS_MAX: f64 = 0.15;
-/// The time allowed for a first sample of every target to arrive, on top of two scrape intervals.
-const TIMEOUT: Duration = Duration::from_secs(20);
 
 /// Find the highest sample rate that each agent sustains on one core.
 ///
@@ -56,7 +54,7 @@ pub struct SaturateArgs {
     /// How long to measure at each rate.
     #[arg(long, value_name = "DURATION", default_value = "15s", value_parser = parse_duration)]
     pub step: Duration,
-    /// Time to wait before measuring, once every target has been delivered.
+    /// Time to wait before measuring, once every target has been delivered or that has timed out.
     #[arg(long, value_name = "DURATION", default_value = "3s", value_parser = parse_duration)]
     pub warmup: Duration,
     /// Maximum number of rates to try per agent.
@@ -165,13 +163,16 @@ fn saturate(agent: &Agent, args: &SaturateArgs, dir: &Path) -> Result<Saturation
     while let Some(rate) = search.next() {
         let interval_ms = ((series * 1000) as f64 / rate).round().max(1.0) as u64;
         output::note(&format!("{}: {rate:.0} samples/s …", agent.name));
-        let step = match step(agent, args, Duration::from_millis(interval_ms), dir) {
+        let interval = Duration::from_millis(interval_ms);
+        let bench = Bench::start(agent, &load(args, interval), dir)?;
+        // An overloaded agent may exit, or open so many connections that the fleet fails.
+        let step = match step(bench, args, interval) {
             Ok(step) => step,
-            Err(Error::Child(reason)) if !sys::signalled() => Step {
-                failure: reason.lines().next().unwrap_or_default().to_owned(),
+            Err(error) if sys::signalled() => return Err(error),
+            Err(error) => Step {
+                failure: error.to_string().lines().take(1).collect(),
                 ..Step::default()
             },
-            Err(error) => return Err(error),
         };
         let step = Step {
             offered_per_second: (series * 1000) as f64 / interval_ms as f64,
@@ -192,8 +193,8 @@ fn saturate(agent: &Agent, args: &SaturateArgs, dir: &Path) -> Result<Saturation
     })
 }
 
-fn step(agent: &Agent, args: &SaturateArgs, interval: Duration, dir: &Path) -> Result<Step, Error> {
-    let load = Load {
+fn load(args: &SaturateArgs, interval: Duration) -> Load {
+    Load {
         fleet: FleetArgs {
             targets: args.targets,
             series: args.series,
@@ -203,10 +204,12 @@ fn step(agent: &Agent, args: &SaturateArgs, interval: Duration, dir: &Path) -> R
         },
         core: Some(args.agent_core),
         ..Load::default()
-    };
-    let mut bench = Bench::start(agent, &load, dir)?;
-    bench.timeout = 2 * interval + TIMEOUT;
-    bench.cold_start()?;
+    }
+}
+
+fn step(mut bench: Bench, args: &SaturateArgs, interval: Duration) -> Result<Step, Error> {
+    // Only the steady state is judged, however slow the start is. An exit shows in the pause.
+    let _ = bench.cold_start();
     bench.pause(args.warmup)?;
     let third = args.step / 3;
     let (served, before) = (bench.fleet.report(None)?, bench.sink.stats()?);
