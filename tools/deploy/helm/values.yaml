@@ -207,7 +207,7 @@ startupProbe: {}
 readinessProbe: {}
 livenessProbe: {}
 
-# Scrape threads. Without the flag, their number would follow the load.
+# Scrape threads. With null, their number follows the load.
 shards: 2
 # The agent finds its memory limit by itself, and fails the largest scrapes to stay below it.
 resources:

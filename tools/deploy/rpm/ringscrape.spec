@@ -6,7 +6,7 @@ Summary: Scrapes Prometheus metrics and forwards them by remote write
 License: Apache-2.0
 AutoReqProv: no
 Requires: glibc >= %{glibc}, ca-certificates
-Requires(pre): /usr/sbin/useradd
+Requires(pre): /usr/sbin/groupadd, /usr/sbin/useradd
 
 # The program stays as it is, because its symbols make backtraces readable.
 %global __os_install_post %{nil}
@@ -23,8 +23,9 @@ mv "%{buildroot}/lib" "%{buildroot}/usr/lib"
 mv "%{buildroot}/usr/share/zsh/vendor-completions" "%{buildroot}/usr/share/zsh/site-functions"
 
 %pre
+getent group ringscrape >/dev/null || groupadd --system ringscrape
 getent passwd ringscrape >/dev/null ||
-    useradd --system --user-group --home-dir /var/lib/ringscrape --shell /sbin/nologin ringscrape
+    useradd --system --gid ringscrape --home-dir /var/lib/ringscrape --shell /sbin/nologin ringscrape
 
 %preun
 if [ "$1" = 0 ] && [ -d /run/systemd/system ]; then

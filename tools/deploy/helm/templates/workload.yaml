@@ -106,7 +106,9 @@ spec:
             - --config.auto-reload
             - --storage.path=/data
             - --storage.retention-bytes={{ include "ringscrape.retentionBytes" . }}
-            - --shards={{ .Values.shards }}
+            {{- with .Values.shards }}
+            - --shards={{ . }}
+            {{- end }}
             - --web.listen-address=:9095
             {{- if $webSecret }}
             - --web.config.file=/etc/ringscrape-web/web.yml

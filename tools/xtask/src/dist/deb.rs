@@ -54,6 +54,30 @@ mod tests {
     use super::*;
 
     #[test]
+    fn dpkg_installs_the_package_whatever_the_host_has_made_of_the_service() {
+        let probe =
+            "test $(id -u) = 0 && command -v deb-systemd-helper systemctl && unshare -m true";
+        if run::output(Command::new("sh").args(["-c", probe])).is_err() {
+            return eprintln!("skipped by the kernel: this needs root on Debian with systemd");
+        }
+        let root = crate::root();
+        let folder = std::env::temp_dir().join(format!("ringscrape-dpkg-{}", std::process::id()));
+        let [out, files] = ["out", "files"].map(|name| Tree::new(folder.join(name)).unwrap());
+        let unit = root.join("tools/deploy/systemd/ringscrape.service");
+        files
+            .copy(&unit, "lib/systemd/system/ringscrape.service", 0o644)
+            .unwrap();
+        files.write("etc/ringscrape/ringscrape.yml", "{}").unwrap();
+        let program = Program::read(Path::new("/bin/sh")).unwrap();
+        let package = pack(&root, &program, &files, &out, "none").unwrap();
+        let mut command = Command::new("unshare");
+        command.args(["--mount", "sh", "-c", include_str!("deb-cases.sh"), "sh"]);
+        let result = run::output(command.arg(package).current_dir(out.path()));
+        let _ = fs::remove_dir_all(&folder);
+        result.unwrap_or_else(|error| panic!("{error}"));
+    }
+
+    #[test]
     fn the_package_has_program_service_manual_and_licences() {
         if run::output(Command::new("dpkg-deb").arg("--version")).is_err() {
             eprintln!("skipped: no dpkg-deb here");
