@@ -10,8 +10,6 @@ use crate::options::{Options, RunError, Tuning};
 use crate::server::Sites;
 use crate::storage::{Storage, StorageError, WatchedFolder, destinations, former_logs};
 use crate::{follow, task};
-use nix::sched::{CpuSet, sched_getaffinity};
-use nix::unistd::Pid;
 use ringscrape_config::Config;
 use ringscrape_config::scraping_service::ServiceSettings;
 use ringscrape_metrics::{nofile_limits, raise_nofile_limit};
@@ -25,6 +23,7 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::net::{TcpListener, TcpSocket};
+use tokio::signal::unix::{SignalKind, signal};
 use tokio::sync::mpsc;
 use tracing::{info, warn};
 
@@ -57,14 +56,19 @@ pub fn run(options: Options) -> Result<(), RunError> {
 /// As [`run`].
 pub fn run_tuned(mut options: Options, tuning: &Tuning) -> Result<(), RunError> {
     memory::give_large_back();
+    let runtime = tokio::runtime::Builder::new_current_thread()
+        .enable_all()
+        .build()
+        .map_err(|error| RunError::start("the control thread", &error))?;
+    // A SIGHUP during the start must not end the process. It causes a reload afterwards.
+    let hangup = task::block_on(&runtime, async { signal(SignalKind::hangup()) });
+    let hangup = hangup.map_err(|error| RunError::start("signal handling", &error))?;
     crate::discovery_kinds::register_kinds();
     let shared = Shared::of_process();
-    let cores = usable_cores();
     raise_nofile_limit();
-    let shards_max = tuning.shards_max.unwrap_or_else(|| cores_in_quota(&cores));
-    let scaling = Scaling::new(&options, shards_max, shared.clone());
+    let scaling = Scaling::new(&options, tuning.shards_max, shared.clone());
     let shard_count = scaling.first_count(has_saved_fences(&options.storage_path));
-    let uring_refused = || uring_refused_for(scaling.max, scaling.max >= cores.len());
+    let uring_refused = || uring_refused_for(scaling.max);
     let (io, refused) = match options.io {
         Some(Io::Uring) => match uring_refused() {
             None => (Io::Uring, None),
@@ -76,10 +80,6 @@ pub fn run_tuned(mut options: Options, tuning: &Tuning) -> Result<(), RunError> 
     let mut config = options.load_config()?;
     let sites = Sites::load(options.web_config_file.as_deref());
     let sites = sites.map_err(|reason| RunError::WebConfig { reason })?;
-    let runtime = tokio::runtime::Builder::new_current_thread()
-        .enable_all()
-        .build()
-        .map_err(|error| RunError::start("the control thread", &error))?;
     task::block_on(&runtime, catch_up_rules(&options.storage_path, shard_count));
     let storage = Storage::lock(&options.storage_path)?;
     crate::storage::warn_of_agent_beside(storage.path());
@@ -122,7 +122,6 @@ pub fn run_tuned(mut options: Options, tuning: &Tuning) -> Result<(), RunError> 
         let launcher = Launcher {
             for_pushes,
             io,
-            cores,
             shared: shared.clone(),
             folder: folder.clone(),
         };
@@ -166,7 +165,7 @@ pub fn run_tuned(mut options: Options, tuning: &Tuning) -> Result<(), RunError> 
             pushing,
         };
         Control::new(Arc::new(options), (config, known), sites, threads, service)
-            .run(listeners)
+            .run(listeners, hangup)
             .await?;
         match folder.samples_unwritten() {
             0 => Ok(()),
@@ -267,40 +266,5 @@ fn warn_of_few_files() {
             "the limit on open files is low: raise it (ulimit -n, or LimitNOFILE= in a systemd \
              unit) to more than the number of targets"
         );
-    }
-}
-
-/// The number of usable cores, or fewer if the cgroup has a CPU quota.
-fn cores_in_quota(cores: &[usize]) -> usize {
-    let usable = std::thread::available_parallelism().map_or(cores.len(), usize::from);
-    usable.min(cores.len())
-}
-
-/// The IDs of the cores in this process's CPU affinity mask.
-fn usable_cores() -> Vec<usize> {
-    let set = sched_getaffinity(Pid::from_raw(0)).unwrap_or_default();
-    let is_usable = |core: &usize| set.is_set(*core) == Ok(true);
-    let cores: Vec<usize> = (0..CpuSet::count()).filter(is_usable).collect();
-    if cores.is_empty() { vec![0] } else { cores }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn only_the_cores_of_the_affinity_mask_are_used() {
-        let all = usable_cores();
-        let parallelism = std::thread::available_parallelism().unwrap();
-        assert!(all.len() >= parallelism.get(), "{all:?}");
-        let last = *all.last().unwrap();
-        let pinned = std::thread::spawn(move || {
-            let mut set = CpuSet::new();
-            set.set(last).unwrap();
-            nix::sched::sched_setaffinity(Pid::from_raw(0), &set).unwrap();
-            let cores = usable_cores();
-            (cores_in_quota(&cores), cores)
-        });
-        assert_eq!(pinned.join().unwrap(), (1, vec![last]));
     }
 }

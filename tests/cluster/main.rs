@@ -16,6 +16,7 @@ mod growth;
 mod names;
 mod pages;
 mod planned;
+mod renaming;
 mod replicas;
 mod series_limits;
 mod sick;

@@ -15,6 +15,7 @@ use ringscrape_tests::engine::{Running, ringscrape as program};
 use ringscrape_tests::exporter::Exporter;
 use ringscrape_tests::process::Process;
 use ringscrape_tests::recorder::Recorder;
+use serde_json::json;
 
 use crate::{LIMIT, one_job, ringscrape};
 
@@ -126,34 +127,29 @@ fn the_demo_verifies_all_samples_under_the_profile_of_containers() {
     assert_eq!(is_zero("samples/s"), is_zero("verified"), "{first}");
 }
 
-/// A cgroup with a CPU quota of 1.5 cores, removed on drop.
+/// A cgroup with a CPU quota, removed on drop.
 struct Group(PathBuf);
 
 impl Group {
     /// Returns `None` if no such cgroup can be created here.
-    fn new() -> Option<Self> {
+    fn new(quota_us: u64) -> Option<Self> {
         let name = format!("ringscrape-test-{}", std::process::id());
-        let files: [(&str, &[(&str, &str)]); 2] = [
-            ("/sys/fs/cgroup", &[("cpu.max", "150000 100000")]),
-            (
-                "/sys/fs/cgroup/cpu",
-                &[
-                    ("cpu.cfs_period_us", "100000"),
-                    ("cpu.cfs_quota_us", "150000"),
-                ],
-            ),
-        ];
-        files.into_iter().find_map(|(root, settings)| {
-            let group = Self(Path::new(root).join(&name));
-            std::fs::create_dir(&group.0).ok()?;
-            let set = |(file, text): &(&str, &str)| {
-                let path = group.0.join(file);
-                // The file is missing if `root` is an ordinary directory rather than a cgroup
-                // mount.
-                path.exists() && std::fs::write(path, text).is_ok()
-            };
-            settings.iter().all(set).then_some(group)
-        })
+        ["/sys/fs/cgroup", "/sys/fs/cgroup/cpu"]
+            .into_iter()
+            .find_map(|root| {
+                let group = Self(Path::new(root).join(&name));
+                std::fs::create_dir(&group.0).ok()?;
+                group.set_quota(quota_us).then_some(group)
+            })
+    }
+
+    /// Sets the CPU time for each 100 ms, and returns whether that has worked.
+    fn set_quota(&self, quota_us: u64) -> bool {
+        let mut files = ["cpu.max", "cpu.cfs_quota_us"]
+            .into_iter()
+            .map(|file| self.0.join(file));
+        // Both are missing in an ordinary directory.
+        files.any(|path| path.exists() && std::fs::write(path, quota_us.to_string()).is_ok())
     }
 }
 
@@ -164,23 +160,29 @@ impl Drop for Group {
 }
 
 #[test]
-fn there_are_as_many_shards_as_the_quota_of_cpu_time_has_whole_cores() {
+fn shards_follow_the_present_quota_of_cpu_time_rounded_up() {
     let Some(engine) = ringscrape() else { return };
-    let Some(group) = Group::new() else {
+    let Some(group) = Group::new(90_000) else {
         eprintln!("skipped by the kernel: no control group with a quota can be made here");
         return;
     };
-    let recorder = Recorder::start();
-    let exporter = Exporter::counting();
-    let config = one_job(&recorder.url("w"), exporter.address());
+    if std::thread::available_parallelism().is_ok_and(|cores| cores.get() < 2) {
+        return eprintln!("skipped by the kernel: there is only one core");
+    }
     let mut command = Command::new("sh");
     command
         .args(["-c", "echo $$ >\"$1\"; shift; exec \"$@\"", "sh"])
         .arg(group.0.join("cgroup.procs"))
         .arg(program())
-        .arg("run");
-    let mut running = Running::start_command(engine, command, &config);
-    recorder.wait_for("w", 1, |_| true);
-    running.process.wait_for_log("shards=1 ");
+        .args(["run", "--web.enable-lifecycle"]);
+    let mut running = Running::start_command(engine, command, "{}").ready();
+    assert_eq!(running.wait_for_metric("ringscrape_shards", &[], 1.0), 1.0);
+    assert!(group.set_quota(150_000));
+    let address = |n: u32| format!("127.0.{}.{}:1", n >> 8, n & 255);
+    let idle = json!([{"targets": Vec::from_iter((0..26_000).map(address))}]);
+    let job = json!({"job_name": "idle", "scrape_interval": "1000h", "static_configs": idle});
+    let config = json!({"scrape_configs": [job]});
+    running.reload(&config.to_string()).expect(200);
+    running.wait_for_metric("ringscrape_shards", &[], 2.0);
     assert!(running.process.terminate(LIMIT).success());
 }

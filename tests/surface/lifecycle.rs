@@ -193,3 +193,23 @@ fn logs_as_json() {
         );
     }
 }
+
+#[test]
+fn a_sighup_during_the_start_causes_a_reload_afterwards() {
+    let Some(engine) = ringscrape() else { return };
+    let dir = temp_dir();
+    let file = dir.path().join("config.yml");
+    let made = std::process::Command::new("mkfifo").arg(&file).status();
+    assert!(made.expect("mkfifo runs").success());
+    let mut running = Running::start_on(engine, dir.path(), &file, net::free_address(), &[]);
+    // The start waits for the text in the pipe.
+    let mut pipe = std::fs::File::create(&file).expect("the program opens it");
+    std::fs::remove_file(&file).expect("it is there");
+    let exporter = Exporter::counting();
+    let recorder = Recorder::start();
+    write_file(&file, one_job(&recorder.url("w"), exporter.address()));
+    running.process.signal(libc::SIGHUP);
+    std::io::Write::write_all(&mut pipe, b"{}").expect("the program reads it");
+    drop(pipe);
+    recorder.wait_for("w", 1, |sample| sample.name() == "x");
+}

@@ -28,6 +28,7 @@ mod monitoring;
 mod names;
 mod operating;
 mod otlp;
+mod overload;
 mod push;
 mod real_pages;
 mod receivers;

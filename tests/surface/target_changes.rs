@@ -78,3 +78,44 @@ fn targets_that_get_new_urls_during_an_outage_stay_in_order_on_several_shards() 
     recorder.wait_for("w", scraped, |sample| sample.name() == "x");
     assert_eq!(recorder.violations(), [""; 0]);
 }
+
+#[test]
+fn a_target_that_keeps_its_labels_in_another_job_gets_no_staleness_marker() {
+    let Some(engine) = ringscrape() else { return };
+    let exporter = Exporter::counting();
+    let recorder = Recorder::start();
+    let with_jobs = |jobs: &[(&str, &[&str])]| {
+        let group = |name: &&str| {
+            let labels = json!({"job": "web", "instance": name});
+            json!({"targets": [exporter.address()], "labels": labels})
+        };
+        let job = |(name, targets): &(&str, &[&str])| {
+            let groups = Vec::from_iter(targets.iter().map(group));
+            json!({"job_name": name, "scrape_interval": "2s", "static_configs": groups})
+        };
+        let queue = json!({"batch_send_deadline": "100ms"});
+        let endpoint = json!({"url": recorder.url("w"), "queue_config": queue});
+        let jobs = Vec::from_iter(jobs.iter().map(job));
+        json!({"scrape_configs": jobs, "remote_write": [endpoint]}).to_string()
+    };
+    let before = with_jobs(&[
+        ("web", &["renamed", "gone"]),
+        ("first", &["moved", "a"]),
+        ("second", &["b"]),
+    ]);
+    let after = with_jobs(&[
+        ("new", &["renamed"]),
+        ("first", &["a"]),
+        ("second", &["moved", "b"]),
+    ]);
+    let running = Running::start_temp(engine, &before, &[]).ready();
+    let is_up = |sample: &Sample| sample.name() == "up";
+    recorder.wait_for("w", 10, is_up);
+    running.reload(&after).expect(200);
+    recorder.wait_for("w", 1, Sample::is_stale);
+    recorder.wait_for("w", recorder.count("w", is_up) + 8, is_up);
+    let markers = recorder.samples("w").into_iter().filter(Sample::is_stale);
+    for marker in markers {
+        assert_eq!(marker.label("instance"), Some("gone"));
+    }
+}

@@ -25,6 +25,15 @@ pub struct Until {
     pub series: Ending,
 }
 
+impl Until {
+    /// Whether the last slot, at `slot_ms`, must be given up by now. The next owner's first sample
+    /// could otherwise be sent before its handover arrives, and the receiver would refuse this one.
+    #[doc(hidden)]
+    pub fn is_too_late(&self, slot_ms: i64, interval_ms: i64, now_ms: i64) -> bool {
+        self.series != Ending::Stale && self.at_ms <= now_ms && now_ms - slot_ms > interval_ms / 2
+    }
+}
+
 /// What happens to a target's series when this node stops scraping it.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Ending {

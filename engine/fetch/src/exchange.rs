@@ -119,6 +119,8 @@ pub(super) struct Exchange {
     last_arrival_unix_ns: Option<i64>,
     /// Bytes received, including response headers and redirects.
     pub(super) wire_bytes: u64,
+    /// How much of the budgets of `Fetcher::poll` this fetch has used.
+    pub(super) work_bytes: usize,
     reader: ResponseReader,
     keep_alive: bool,
     status: u16,
@@ -153,6 +155,7 @@ impl Exchange {
             started,
             last_arrival_unix_ns: None,
             wire_bytes: 0,
+            work_bytes: 0,
             reader: ResponseReader::default(),
             keep_alive: false,
             status: 0,

@@ -32,6 +32,9 @@ use std::time::Duration;
 /// Each time a fetch is advanced, its system calls count as this many bytes in the budget that
 /// limits the work of a `Fetcher::poll` call.
 const TURN_BYTES: usize = 2 << 10;
+/// A fetch that has used this much of those budgets may be endless. It then shares a budget with
+/// others of its kind, and no longer makes the fetcher count as behind.
+const LONG_BYTES: usize = 16 << 20;
 
 /// One target's connection and its fetch in flight, if any.
 #[derive(Debug)]
@@ -42,7 +45,7 @@ struct Entry<C> {
     /// Counts this target's connections. The token of a socket event combines it with the target's
     /// id, so that events of an earlier connection can be recognised.
     generation: u32,
-    /// Whether this target is in the queue of fetches that can make progress (`Fetcher::ready`).
+    /// Whether this target is in a queue of fetches that can make progress (`Fetcher::ready`).
     queued: bool,
     /// Whether this target is in the list of targets with an idle connection (`Fetcher::idle`).
     in_idle: bool,
@@ -59,6 +62,9 @@ pub struct Fetcher<D: Driver = Epoll> {
     entries: Vec<Entry<D::Connection>>,
     /// The ids of the targets whose fetch can make progress, without duplicates.
     ready: VecDeque<u32>,
+    /// The same for the fetches beyond `LONG_BYTES`.
+    ready_long: VecDeque<u32>,
+    is_behind: bool,
     /// The ids of the targets that wait because the limit on concurrently read responses is
     /// reached. Some may no longer be waiting.
     parked: VecDeque<u32>,
@@ -113,6 +119,8 @@ impl<D: Driver> Fetcher<D> {
             limits,
             entries: Vec::new(),
             ready: VecDeque::new(),
+            ready_long: VecDeque::new(),
+            is_behind: false,
             parked: VecDeque::new(),
             slots_used: 0,
             admission: Admission::default(),
@@ -146,7 +154,7 @@ impl<D: Driver> Fetcher<D> {
     }
 
     /// Handles socket events and advances fetches until about `poll_bytes_max` bytes have been
-    /// processed. Returns whether work is left.
+    /// processed, and as many of very long responses. Returns whether work is left.
     ///
     /// # Errors
     /// The driver's event queue failed, which is fatal for the shard.
@@ -166,20 +174,28 @@ impl<D: Driver> Fetcher<D> {
             while self.pool.budget > 0
                 && let Some(id) = self.ready.pop_front()
             {
-                let entry = &mut self.entries[id as usize];
-                entry.queued = false;
-                if let Some(exchange) = entry.exchange.take() {
-                    self.pool.budget = self.pool.budget.saturating_sub(TURN_BYTES);
-                    self.run(id, exchange, now, sink);
-                }
+                self.give_turn(id, now, sink);
             }
             self.admit(now.monotonic_ns);
-            let more = full || !self.ready.is_empty();
-            if !more || self.pool.budget == 0 {
-                self.driver.flush()?;
-                return Ok(more);
+            self.is_behind = full || !self.ready.is_empty();
+            if !self.is_behind || self.pool.budget == 0 {
+                break;
             }
         }
+        self.pool.budget = self.limits.poll_bytes_max;
+        while self.pool.budget > 0
+            && let Some(id) = self.ready_long.pop_front()
+        {
+            self.give_turn(id, now, sink);
+        }
+        self.driver.flush()?;
+        Ok(self.is_behind || !self.ready.is_empty() || !self.ready_long.is_empty())
+    }
+
+    /// Whether the last poll has left responses unread, other than very long ones.
+    #[doc(hidden)]
+    pub fn is_behind(&self) -> bool {
+        self.is_behind
     }
 
     /// Fails the fetch of `id` with a timeout error, if one is in flight.
@@ -313,9 +329,22 @@ impl<D: Driver> Fetcher<D> {
 
     fn enqueue(&mut self, id: u32) {
         let entry = &mut self.entries[id as usize];
-        if !entry.queued {
-            entry.queued = true;
-            self.ready.push_back(id);
+        if std::mem::replace(&mut entry.queued, true) {
+            return;
+        }
+        match &entry.exchange {
+            Some(exchange) if exchange.work_bytes > LONG_BYTES => self.ready_long.push_back(id),
+            _ => self.ready.push_back(id),
+        }
+    }
+
+    /// Advances a fetch that was taken from a queue.
+    fn give_turn<S: BodySink>(&mut self, id: u32, now: Now, sink: &mut S) {
+        let entry = &mut self.entries[id as usize];
+        entry.queued = false;
+        if let Some(exchange) = entry.exchange.take() {
+            self.pool.budget = self.pool.budget.saturating_sub(TURN_BYTES);
+            self.run(id, exchange, now, sink);
         }
     }
 
@@ -324,6 +353,7 @@ impl<D: Driver> Fetcher<D> {
     fn run<S: BodySink>(&mut self, id: u32, mut exchange: Box<Exchange>, now: Now, sink: &mut S) {
         loop {
             let wire_bytes = exchange.wire_bytes;
+            let budget = self.pool.budget;
             let error = match self.advance(id, &mut exchange, sink) {
                 Ok(Turn::Ended { keep_alive }) => match exchange.take_after_drain() {
                     None => {
@@ -345,6 +375,7 @@ impl<D: Driver> Fetcher<D> {
                     let is_connecting = exchange.stage == Stage::Connecting;
                     self.activity += u64::from(is_connecting || has_received);
                     self.flow_bytes += exchange.wire_bytes - wire_bytes;
+                    exchange.work_bytes += TURN_BYTES + budget.saturating_sub(self.pool.budget);
                     let pending_bytes = exchange.pending.len();
                     self.pool
                         .count_pending(&mut exchange.pending_counted, pending_bytes);

@@ -44,6 +44,8 @@ pub enum Message {
     Add(Vec<CompactAssignment>),
     /// Stop scraping these targets.
     Remove(Vec<Removal>),
+    /// Write no staleness markers for the removed targets with these keys: others continue them.
+    KeepSeries(Vec<u64>),
     /// The series of targets, as handed over by their previous owners.
     TakeOver(Vec<Arc<Scrape>>),
     /// The last scrapes of this shard's targets, read from logs written with a different number of

@@ -4,6 +4,7 @@
 //! A sample goes through the rooms `targets`, `scraping`, `log` and `delivery`, which `shard`
 //! connects. `engine/README.md` has a table of all rooms.
 
+mod cgroup;
 mod compat;
 mod delivery;
 pub mod executor;
@@ -29,6 +30,7 @@ pub use targets::schedule;
 /// What the engine's other crates use. None of it is promised to other programs.
 #[doc(hidden)]
 pub mod internal {
+    pub use crate::cgroup::Cgroups;
     pub use crate::delivery::{Commons, Delivery, Job, JobDone, Orphans, aggregating, routing};
     pub use crate::executor::probe::uring_refused_for;
     pub use crate::inbox::*;

@@ -212,7 +212,7 @@ impl Shard {
                 .fetcher
                 .poll(now, &mut self.scrapes)
                 .map_err(|error| format!("waiting for sockets failed: {error}"))?;
-            self.scrapes.time_out(&mut self.fetcher, more);
+            self.scrapes.after_poll(&mut self.fetcher);
             self.ticks.note(&self.fetcher, in_flight, activity);
             self.keep_budget();
             more |= self.scrapes.hand_over_some();
@@ -352,6 +352,7 @@ impl Shard {
                     self.scrapes.remove(&mut self.fetcher, removal);
                 }
             }
+            Message::KeepSeries(keys) => self.scrapes.keep_series(&keys),
             Message::TakeOver(scrapes) => self.scrapes.receive_handovers(scrapes),
             Message::OldLogScrapes(scrapes) => self.log_tasks.add_restored(scrapes),
             Message::HoldBack {

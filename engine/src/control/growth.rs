@@ -39,6 +39,7 @@ impl Control {
             None => None,
         };
 
+        self.keep_continued_series().await;
         let began = Instant::now();
         let retired = self.shards.retire().await?;
         let former = former_logs(&self.options.storage_path, count, false)?.into();

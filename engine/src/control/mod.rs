@@ -47,7 +47,7 @@ use std::collections::VecDeque;
 use std::ops::ControlFlow::{self, Break, Continue};
 use std::pin::pin;
 use std::sync::Arc;
-use tokio::signal::unix::{SignalKind, signal};
+use tokio::signal::unix::{Signal, SignalKind, signal};
 use tokio::sync::mpsc;
 use tracing::{error, info};
 pub(crate) use web::Listeners;
@@ -116,6 +116,8 @@ enum Event {
     Relabel,
     /// A job's new settings have waited too long for its discovery.
     Overdue,
+    /// It is time to look for the successors of targets that have gone.
+    Successors,
     /// The shards have room for more of a large change.
     Resume,
     Sources(SourceEvent),
@@ -220,10 +222,13 @@ impl Control {
     }
 
     /// Runs the loop until a signal stops it. Returns `Ok` if all shards stopped cleanly.
-    pub(crate) async fn run(mut self, listeners: Listeners) -> Result<(), RunError> {
+    pub(crate) async fn run(
+        mut self,
+        listeners: Listeners,
+        mut hangup: Signal,
+    ) -> Result<(), RunError> {
         // Install the handlers first: a signal may arrive as soon as the API responds.
         let signal_error = |error| RunError::start("signal handling", &error);
-        let mut hangup = signal(SignalKind::hangup()).map_err(signal_error)?;
         let mut terminate = signal(SignalKind::terminate()).map_err(signal_error)?;
         let mut interrupt = signal(SignalKind::interrupt()).map_err(signal_error)?;
         let stop_serving = (self.web).serve(listeners, &self.options, &self.shards);
@@ -242,6 +247,7 @@ impl Control {
                 Some(update) = self.updates.recv() => Event::Discovered(update),
                 () = self.relabelling.turn() => Event::Relabel,
                 () = self.jobs.wait_overdue() => Event::Overdue,
+                () = self.jobs.successors_due() => Event::Successors,
                 () = have_room, if self.jobs.is_unfinished() => Event::Resume,
                 event = self.sources.next() => Event::Sources(event),
                 () = monitors.changed() => Event::Monitors,
@@ -264,6 +270,7 @@ impl Control {
             }
         };
         stop_serving();
+        self.keep_continued_series().await;
         // Close the query channel, so that pending API queries are told that the process is
         // stopping.
         drop((self.asked, self.asked_more, self.postponed));
@@ -299,6 +306,13 @@ impl Control {
             info!("stopped");
         }
         outcome.and(stopped)
+    }
+
+    /// Looks for all successors at once, because shards that stop write the markers early.
+    async fn keep_continued_series(&mut self) {
+        while let Some(keys) = self.jobs.take_continued() {
+            self.shards.keep_series(keys).await;
+        }
     }
 
     /// Restores the state saved on disk, and applies the first configuration.
@@ -369,6 +383,10 @@ impl Control {
             }
             Event::Relabel => return Ok(Continue(Changed::Relabelling)),
             Event::Overdue => return Ok(Continue(Changed::Overdue)),
+            Event::Successors => {
+                let keys = self.jobs.take_continued().unwrap_or_default();
+                self.shards.keep_series(keys).await;
+            }
             Event::Resume => return Ok(Continue(Changed::Unfinished)),
             Event::Sources(SourceEvent::Stored(stored)) => {
                 let names = self.sources.take_stored(&stored);

@@ -33,6 +33,8 @@ pub struct TargetIndex {
     places: AHashMap<u64, u32>,
     merged: u64,
     zones: BTreeMap<(ZoneId, u8), u64>,
+    /// The number of targets by the value of their `job` label.
+    job_labels: AHashMap<Box<str>, usize>,
     digest: u64,
     loopbacks: usize,
 }
@@ -154,6 +156,12 @@ impl TargetIndex {
         let key = key_of_labels(job_name, labels);
         let mut others = self.by_labels.range((key, 0)..=(key, u64::MAX));
         self.get(key).or_else(|| self.get(others.next()?.1))
+    }
+
+    /// Whether a target has this value of the label `job`.
+    #[doc(hidden)]
+    pub fn has_job_label(&self, value: &str) -> bool {
+        self.job_labels.contains_key(value)
     }
 
     /// Whether a target has this position on the hash ring.
@@ -342,6 +350,11 @@ impl TargetIndex {
             *count += 1;
             self.merged += merged_at(*count) - merged_at(*count - 1);
         }
+        let job = target.labels.get("job");
+        match self.job_labels.get_mut(job) {
+            Some(count) => *count += 1,
+            None => drop(self.job_labels.insert(job.into(), 1)),
+        }
         self.loopbacks += usize::from(target.is_loopback());
         if let Some(of_labels) = other_key_of_labels(&target) {
             self.by_labels.insert((of_labels, key));
@@ -369,6 +382,11 @@ impl TargetIndex {
             self.merged -= merged_at(count) - merged_at(count - 1);
             self.places
                 .extend((count > 1).then_some((spot.key.0, count - 1)));
+        }
+        let job = target.labels.get("job");
+        match self.job_labels.get_mut(job) {
+            Some(count @ 2..) => *count -= 1,
+            _ => drop(self.job_labels.remove(job)),
         }
         self.loopbacks -= usize::from(target.is_loopback());
         if let Some(of_labels) = other_key_of_labels(&target) {

@@ -39,10 +39,13 @@ const RARE: &[u64] = &[
     233528390, // A restarted node that cannot reach its targets finds them minutes later.
     245318201, // A node is killed just after it has adopted a log, which both then send.
     102495721, // A node crashes again and again while its disk is full.
+    86500682,  // A node resumes just before the next owner's first slot.
+    86500650,  // New labels hold for a moment, and their only scrape is lost in a crash.
     102495372, // A late fence replaces a queue just after a tenant has sent its backlog.
 ];
 
 const RARE_SHAPED: &[u64] = &[
+    86500394,  // A target is removed between its last scrape and its handover.
     77001507,  // All stop, and one disk has room again just too late for the checkpoint.
     7101384,   // A promise of inputs comes back to the node that has made it.
     1077,      // Two clusters are founded after a restart of all nodes, and scrape one slot each.

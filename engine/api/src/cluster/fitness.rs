@@ -79,6 +79,7 @@ pub enum Cause {
     Disk,
     HungDisk,
     Unscraped,
+    Cpu,
     Held,
     Lost,
     Unaccounted,

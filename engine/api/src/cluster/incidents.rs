@@ -39,6 +39,8 @@ fn wording(cause: Cause) -> [&'static str; 3] {
             "Repair the volume. A restart loses what is only in memory.", "a-hung-disk"],
         Cause::Unscraped => ["Targets are not scraped",
             "Add nodes, or raise their limits.", "targets-are-not-scraped"],
+        Cause::Cpu => ["CPU is short",
+            "Raise the CPU limit, or add shards or nodes.", "scrapes-are-missed"],
         Cause::Held => ["Samples wait for another node",
             "Check that it runs and can send.", "samples-are-late"],
         Cause::Lost => ["Samples were lost",

@@ -75,3 +75,31 @@ fn what_bodies_hold_is_counted() {
         assert_eq!(client.fetcher.memory_use().bodies_bytes, 0);
     }
 }
+
+#[test]
+fn a_very_long_body_goes_on_without_keeping_the_fetcher_behind() {
+    let mut client = Client::new(FetcherLimits::default(), 0, 64 << 10);
+    let response = ok("", &b"a 1\n".repeat(6 << 20));
+    let parts = response.chunks(64 << 10);
+    client.script(parts.map(|part| Act::Bytes(part.to_vec())).collect());
+    client.start(0, &["10.0.0.1:1"]);
+    let read = |client: &Client| client.sink.given.get(&0).map_or(0, |it| it.body.len());
+    while read(&client) < 1 << 20 {
+        client.poll();
+    }
+    assert!(client.fetcher.is_behind());
+    while client.fetcher.is_behind() {
+        client.poll();
+    }
+    assert!((15 << 20..17 << 20).contains(&read(&client)));
+
+    client.script(vec![Act::Bytes(ok("", b"a 1\n"))]);
+    client.start(1, &["10.0.0.1:1"]);
+    while client.sink.ended == 0 {
+        client.poll();
+        assert!(!client.fetcher.is_behind());
+    }
+    client.sink.take(1).1.unwrap();
+    client.settle();
+    assert_eq!(client.sink.take(0).1.unwrap().body_bytes, 24 << 20);
+}

@@ -53,7 +53,7 @@ impl Io {
 
 /// Why this process cannot use io_uring, or `None` if it can.
 pub fn uring_refused() -> Option<String> {
-    probe::uring_refused_for(1, false)
+    probe::uring_refused_for(1)
 }
 
 /// The handle of a running executor thread.
@@ -285,6 +285,17 @@ pub(crate) mod tests {
                 (std::thread::current().id(), there)
             });
             assert_ne!(here, there);
+        }
+    }
+
+    #[test]
+    fn a_thread_runs_unpinned_if_its_core_has_gone() {
+        for io in allowed_backends() {
+            let (done, ended) = mpsc::channel();
+            let main = move || async move { done.send(()).unwrap() };
+            let thread = start(io, "test", Some(CpuSet::count() - 1), main);
+            thread.expect("a thread").join();
+            assert_eq!(ended.try_recv(), Ok(()), "{io:?}");
         }
     }
 

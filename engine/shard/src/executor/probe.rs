@@ -36,13 +36,13 @@ const OPERATIONS: [u8; 24] = [
     opcode::Tee::CODE,
 ];
 
-/// Why this many shards, which may be pinned to cores, cannot use io_uring, or `None` if they can.
-pub fn uring_refused_for(shards: usize, are_pinned: bool) -> Option<String> {
-    run(super::uring::RING_DEPTH as u32, shards, are_pinned).err()
+/// Why this many shards cannot use io_uring, or `None` if they can.
+pub fn uring_refused_for(shards: usize) -> Option<String> {
+    run(super::uring::RING_DEPTH as u32, shards).err()
 }
 
 /// Returns the reason if glommio cannot run `shards` executors with rings of `depth` entries.
-fn run(depth: u32, shards: usize, are_pinned: bool) -> Result<(), String> {
+fn run(depth: u32, shards: usize) -> Result<(), String> {
     check_locked_memory(LOCKED_BYTES_MIN)?;
     let refused = |what: &'static str| move |error| format!("the kernel refuses {what}: {error}");
     let mut ring = IoUring::new(depth).map_err(refused("io_uring_setup"))?;
@@ -61,12 +61,7 @@ fn run(depth: u32, shards: usize, are_pinned: bool) -> Result<(), String> {
     // SAFETY: this operation refers to no memory. The queue is empty, so it has room.
     let _ = unsafe { ring.submission().push(&opcode::Nop::new().build()) };
     ring.submit().map_err(refused("io_uring_enter"))?;
-    if !are_pinned {
-        return Ok(());
-    }
-    // glommio reads the layout of the cores to pin a thread.
-    let cores = glommio::CpuSet::online().map(drop);
-    cores.map_err(|error| format!("cannot read the cores in /sys/devices/system: {error}"))
+    Ok(())
 }
 
 fn check_operations(is_supported: impl Fn(u8) -> bool) -> Result<(), String> {

@@ -43,6 +43,10 @@ pub(super) fn start(
 ) -> Result<ExecutorJoinHandle<()>, String> {
     let run = move || async move {
         IS_HERE.set(true);
+        // glommio would panic if it could not pin the thread.
+        if let Some(core) = core {
+            super::pin_to(core);
+        }
         let _heartbeat = heartbeat::start();
         let mut main = main();
         while !run_until_turn(&runtime, &mut main) {
@@ -50,7 +54,7 @@ pub(super) fn start(
         }
         runtime.shutdown_background();
     };
-    LocalExecutorBuilder::new(core.map_or(Placement::Unbound, Placement::Fixed))
+    LocalExecutorBuilder::new(Placement::Unbound)
         .name(name)
         .io_memory(IO_MEMORY_BYTES)
         .ring_depth(RING_DEPTH)

@@ -220,4 +220,7 @@ pub struct Condition {
     /// Whether that failure is a disk that does not answer.
     #[doc(hidden)]
     pub is_log_stalled: bool,
+    /// Whether scrapes have lately been skipped for lack of CPU.
+    #[doc(hidden)]
+    pub is_short_of_cpu: bool,
 }

@@ -249,7 +249,7 @@ impl Scrapes {
         entry.map_or(0, |entry| entry.target.timeout_ms)
     }
 
-    fn monotonic_ms(&self) -> u64 {
+    pub(super) fn monotonic_ms(&self) -> u64 {
         self.now.monotonic_ns / 1_000_000
     }
 }

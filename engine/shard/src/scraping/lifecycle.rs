@@ -163,14 +163,36 @@ impl Scrapes {
         entry.lifecycle = Lifecycle::Removed {
             stale_at_ms: (!has_successor).then_some(end_ms),
         };
-        let rules = &entry.target.scrape_config.rules;
-        if !has_successor && !rules.options().no_stale_markers {
-            let removal = (entry.target.key.0, end_ms, rules.track_timestamps_staleness);
-            (self.intake).remove(removal, &mut self.log.borrow_mut(), clock::now_ms());
-        }
+        self.note_removal(index);
         // Wait another 1.1 scrape intervals before writing staleness markers, as Prometheus does.
-        // If the target comes back or moves to another job, its new samples are then logged first.
+        // The target may come back meanwhile, or turn up in another job.
         self.set_timer(index, end_ms + interval_ms + interval_ms / 10);
+    }
+
+    /// Tells aggregation if the target's series are going to get staleness markers.
+    fn note_removal(&mut self, index: usize) {
+        let entry = &self.targets[index];
+        let rules = &entry.target.scrape_config.rules;
+        if let Lifecycle::Removed {
+            stale_at_ms: Some(end_ms),
+        } = entry.lifecycle
+            && !rules.options().no_stale_markers
+        {
+            let removal = (entry.target.key.0, end_ms, rules.track_timestamps_staleness);
+            self.intake
+                .remove(removal, &mut self.log.borrow_mut(), clock::now_ms());
+        }
+    }
+
+    /// See `Message::KeepSeries`.
+    pub(crate) fn keep_series(&mut self, keys: &[u64]) {
+        for key in keys {
+            if let Some(index) = self.targets.find(*key)
+                && let Lifecycle::Removed { stale_at_ms } = &mut self.targets[index].lifecycle
+            {
+                *stale_at_ms = None;
+            }
+        }
     }
 
     /// Drops a target whose series continue on another node.
@@ -351,6 +373,10 @@ impl Scrapes {
                 &mut self.log.borrow_mut(),
                 clock::now_ms(),
             );
+            // The inputs of a target that was removed before they came end with it.
+            if let Some(index) = index {
+                self.note_removal(index);
+            }
             match index.filter(|index| self.targets[*index].last_scrape_ms().is_some()) {
                 // A handover that arrives while the target's first scrape is still running is in
                 // time.

@@ -20,6 +20,7 @@ pub(crate) mod retired;
 mod scrape;
 pub mod series_limits;
 mod shaping;
+mod start_queue;
 #[cfg(test)]
 mod tests;
 pub(crate) mod ticks;
@@ -49,6 +50,7 @@ use ringscrape_scrape::matcher::Tables;
 use ringscrape_wal::log::ShardLog;
 use series_limits::Limits;
 use shaping::JobHashes;
+use start_queue::StartQueue;
 use std::cell::RefCell;
 use std::collections::{BTreeMap, VecDeque};
 use std::rc::Rc;
@@ -85,8 +87,9 @@ pub(crate) struct Scrapes {
     /// the targets. 0 turns the check off.
     standstill_ms: u64,
     due: Vec<Due>,
-    /// The targets whose fetch is past its timeout, and when that was noticed. See `time_out`.
-    overdue: VecDeque<(usize, u64)>,
+    starts: StartQueue,
+    /// The targets whose fetch is past its timeout. See `after_poll`.
+    overdue: VecDeque<usize>,
     /// The time spent so far in `BodyReader::check`, during which no body is read.
     checking_us: u64,
     /// Whether the next group of scrapes begins with its largest.
@@ -131,6 +134,7 @@ impl Scrapes {
             is_paused: false,
             standstill_ms,
             due: Vec::new(),
+            starts: StartQueue::default(),
             overdue: VecDeque::new(),
             checking_us: 0,
             is_descending: false,
@@ -169,9 +173,12 @@ impl Scrapes {
         }
     }
 
-    /// The monotonic time at which the next timer expires, or `u64::MAX`.
+    /// The monotonic time at which the next timer expires or scrape is due, or `u64::MAX`.
     pub(crate) fn due_ms(&self) -> u64 {
-        self.wheel.next_deadline().unwrap_or(u64::MAX)
+        match self.starts.is_empty() {
+            true => self.wheel.next_deadline().unwrap_or(u64::MAX),
+            false => 0,
+        }
     }
 
     pub(crate) fn costs(&mut self, placement_keys: &[u64]) -> CostReport {
@@ -236,6 +243,7 @@ impl Scrapes {
                 + stats.failures_slow,
             is_log_suspended: log.suspended() || log.is_stalled(),
             is_log_stalled: log.is_stalled(),
+            is_short_of_cpu: self.starts.is_short_of_cpu(clock::monotonic_ms()),
             ..Condition::default()
         };
         for (_, entry) in self.targets.iter() {

@@ -20,9 +20,8 @@ use ringscrape_wal::definition::Layout;
 use ringscrape_wal::scrape::Scrape;
 use std::num::NonZeroU64;
 use std::sync::Arc;
+use tracing::warn;
 
-/// How long a timeout waits at most while the sockets have more to read.
-const GRACE_MS: u64 = 100;
 /// A target has caught up once a scrape is late by no more than this part of its interval.
 const ON_TIME_ONE_IN: u64 = 20;
 
@@ -31,10 +30,11 @@ impl Scrapes {
     pub(crate) fn advance(&mut self, fetcher: &mut Fetcher, now: Now) {
         self.now = now;
         self.poll_lookups(fetcher);
+        self.starts.begin_turn(self.monotonic_ms());
         let mut due = std::mem::take(&mut self.due);
         self.wheel.advance(now.monotonic_ns / 1_000_000, &mut due);
         // Targets of one program have about as many series. Next to each other they find their
-        // lines in the CPU's cache, and compress better. Leaving targets go first.
+        // lines in the CPU's cache, and compress better.
         // The direction alternates, because a request spans the end of one group and the next.
         let direction = if self.is_descending { -1 } else { 1 };
         self.is_descending ^= due.len() > 1;
@@ -62,9 +62,10 @@ impl Scrapes {
                     waits_for: Some(phase),
                     ..
                 }) => self.finish(index, Err(FetchError::Timeout(phase))),
-                Some(_) => (self.overdue).push_back((index, now.monotonic_ns / 1_000_000)),
+                Some(_) => self.overdue.push_back(index),
                 None => match entry.lifecycle {
-                    Lifecycle::Assigned | Lifecycle::Ending { .. } => self.begin(fetcher, index),
+                    Lifecycle::Assigned => self.starts.push(index, false),
+                    Lifecycle::Ending { .. } => self.starts.push(index, true),
                     Lifecycle::Leaving { .. } => self.leave(index),
                     Lifecycle::Removed { stale_at_ms } => {
                         self.end_series(fetcher, index, stale_at_ms)
@@ -73,7 +74,20 @@ impl Scrapes {
             }
         }
         self.due = due;
+        while let Some(index) = self.next_start() {
+            self.begin(fetcher, index);
+        }
         self.poll_clients(fetcher);
+    }
+
+    fn next_start(&mut self) -> Option<usize> {
+        let now_ms = self.now.unix_ns / 1_000_000;
+        self.starts.pop(self.monotonic_ms(), |index| {
+            let entry = self.targets.get(index)?;
+            // A target that was removed or assigned anew while it waited has a timer again.
+            let is_due = entry.timer.is_none() && entry.running.is_none();
+            is_due.then(|| entry.progress.late_ms(&entry.slots, now_ms))
+        })
     }
 
     /// Schedules a target's next scrape, or ends its assignment if no scrape is left in it.
@@ -196,12 +210,27 @@ impl Scrapes {
         let own = entry
             .progress
             .next_before(&entry.slots, slot_ms, entry.lifecycle.until_ms());
+        let interval_ms = entry.slots.interval_ms();
+        if let (Some(next), Lifecycle::Ending(end)) = (own, &entry.lifecycle)
+            && end
+                .until
+                .is_too_late(next.at_ms, interval_ms as i64, now_ms)
+        {
+            return self.end_assignment(index);
+        }
         if let Some(at_ms) = own.and_then(|_| self.limits.put_off(entry, now_ms)) {
             return self.set_timer(index, at_ms);
         }
         let Some(begun) = own.and_then(|_| entry.progress.begin(&entry.slots, slot_ms)) else {
             return self.schedule(index);
         };
+        if begun.missed > 0 && self.starts.note_missed(interval_ms, self.monotonic_ms()) {
+            warn!(
+                shard = self.shard,
+                "short of CPU: targets are scraped less often than configured; raise the CPU \
+                 limit, or add shards or nodes"
+            );
+        }
         self.count_missed(index, begun.missed);
         self.figures.slot_lateness.record(begun.late_ms * 1_000);
         let entry = &mut self.targets[index];
@@ -223,7 +252,7 @@ impl Scrapes {
             self.limits.copies.restore(entry.state(), inherited_ms);
         }
         let entry = &mut self.targets[index];
-        entry.is_catching_up &= begun.late_ms > entry.slots.interval_ms() / ON_TIME_ONE_IN;
+        entry.is_catching_up &= begun.late_ms > interval_ms / ON_TIME_ONE_IN;
         self.limits.claims.apply(entry);
         let start = Start {
             timestamp_ms: begun.timestamp_ms,
@@ -231,7 +260,7 @@ impl Scrapes {
         };
         if let Some(previous) = entry.last_start.replace(start) {
             let since_us = start.monotonic_us.get() - previous.monotonic_us.get();
-            (self.figures.intervals).record(entry.slots.interval_ms(), since_us);
+            self.figures.intervals.record(interval_ms, since_us);
         }
         entry.running = Some(Box::new(RunningScrape {
             timestamp_ms: begun.timestamp_ms,
@@ -319,17 +348,15 @@ impl Scrapes {
         }
     }
 
-    /// Fails the fetches whose timeout has passed. A response may have come in time while the shard
-    /// was asleep, busy or not running, and its target must not be reported as down.
-    ///
-    /// Call it after polling the fetcher. `has_more` says that the poll has left work.
-    pub(crate) fn time_out(&mut self, fetcher: &mut Fetcher, has_more: bool) {
-        let now_ms = self.now.monotonic_ns / 1_000_000;
-        let is_late = |since_ms: u64| !has_more || now_ms >= since_ms + GRACE_MS;
-        while let Some((index, _)) = self
-            .overdue
-            .pop_front_if(|(_, since_ms)| is_late(*since_ms))
-        {
+    /// Fails the fetches whose timeout has passed, unless the poll has left responses unread. One
+    /// of those may have come in time, and its target must not be reported as down.
+    pub(crate) fn after_poll(&mut self, fetcher: &mut Fetcher) {
+        let is_behind = fetcher.is_behind();
+        self.starts.note_poll(is_behind, self.monotonic_ms());
+        if is_behind {
+            return;
+        }
+        while let Some(index) = self.overdue.pop_front() {
             let entry = self.targets.get(index);
             // A later scrape of the target would have a timer.
             if entry.is_some_and(|entry| entry.running.is_some() && entry.timer.is_none()) {
@@ -449,7 +476,8 @@ impl Scrapes {
         }
         let entry = &mut self.targets[index];
         entry.rest();
-        if entry.is_catching_up {
+        // If a scrape that is shorter than its interval reaches into the next slot, it began late.
+        if entry.is_catching_up || duration_us / 1_000 < entry.slots.interval_ms() {
             return self.schedule(index);
         }
         let until_ms = entry.lifecycle.until_ms();

@@ -39,7 +39,7 @@ pub(crate) struct TargetEntry {
     /// that reaches into the next slot does not cancel that, and a slot that has ended is made up.
     pub(crate) is_catching_up: bool,
     /// The target's timer: the timeout of its running scrape, or else the time of its next scrape,
-    /// handover or removal. `None` while scraping is paused.
+    /// handover or removal. `None` while a due scrape waits to start, or scraping is paused.
     pub(crate) timer: Option<Timer>,
     activity: Option<Box<Activity>>,
 }

@@ -109,6 +109,10 @@ impl Condition {
                     _ => Problem::new(Cause::Disk, LOG_FAILS),
                 });
             }
+            if conditions.iter().any(|shard| shard.is_short_of_cpu) {
+                let text = "scrapes its targets less often than configured";
+                problems.push(Problem::new(Cause::Cpu, text));
+            }
             if node.is_unfit && problems.iter().all(|one| one.is_warning) {
                 let text = "writes its WAL again, and waits before it takes its targets back";
                 let mut problem = Problem::new(Cause::Unfit, text);

@@ -5,6 +5,7 @@
 //! of the control loop, which all use the time of the first.
 
 use super::sent::Sent;
+use super::successors::Gone;
 use super::update::{Origin, Update};
 use super::version::{Basis, FoundKeys, Version};
 use ringscrape_assignment::{JobVersions, Ownership, VersionSlots, shard_of};
@@ -58,6 +59,8 @@ pub(super) struct Job {
     awaited: Option<Version>,
     pub(super) is_removed: bool,
     pub(super) sent: Sent,
+    /// The targets that have gone since `Jobs` last took them from here.
+    pub(super) gone: Vec<Gone>,
     unchecked: Unchecked,
     /// The stored configuration that defines the job; `None` if the file does.
     pub(super) stored_in: Option<Arc<str>>,
@@ -168,6 +171,7 @@ impl Job {
             awaited: None,
             is_removed: false,
             sent: Sent::default(),
+            gone: Vec::new(),
             unchecked: Unchecked::default(),
             stored_in: None,
             nth: 0,
@@ -572,6 +576,9 @@ impl Job {
                 && let Some(target) = self.sent.remove(key)
             {
                 let series = self.ending(&target, from_ms, ownership);
+                if series == Ending::Stale {
+                    self.note_gone(target, 0);
+                }
                 removed.push(Removal { key, series });
             }
             return;
@@ -607,8 +614,22 @@ impl Job {
         if sends_first || sends_second || is_copy {
             let next = second.map(|second| (second.target.clone(), second.slots));
             let (target, slots) = (first.target.clone(), first.slots);
+            let (last, last_slots) = next.as_ref().map_or((&target, &slots), |it| (&it.0, &it.1));
+            if let Some(until) = &last_slots.until
+                && until.series == Ending::Stale
+            {
+                self.note_gone(last.clone(), until.at_ms.saturating_sub(ownership.now_ms));
+            }
             self.sent.insert(target, slots, next);
         }
+    }
+
+    fn note_gone(&mut self, target: Arc<CompactTarget>, left_ms: i64) {
+        self.gone.push(Gone {
+            target,
+            route: self.route.clone(),
+            left_ms: left_ms.max(0).unsigned_abs(),
+        });
     }
 
     /// Decides what happens to the series of a target that is no longer assigned to this node.

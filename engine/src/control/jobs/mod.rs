@@ -6,6 +6,7 @@ mod job;
 mod lookup;
 mod relabelling;
 mod sent;
+mod successors;
 mod target_room;
 #[cfg(test)]
 pub(super) mod tests;
@@ -28,6 +29,7 @@ use ringscrape_target::{Identity, TargetSet};
 use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet, VecDeque};
 use std::sync::Arc;
 use std::time::Duration;
+use successors::Successors;
 use tokio::time::Instant;
 use tracing::warn;
 pub(super) use update::{Origin, Update};
@@ -66,6 +68,7 @@ pub(super) struct Jobs {
     /// By job name, the targets that were relabelled in advance for the reload being applied.
     upcoming: HashMap<String, TargetSet>,
     waits: Waits,
+    successors: Successors,
 }
 
 /// Discovery answers within a minute. But its answer can be held back, and each change of the
@@ -109,6 +112,7 @@ impl Jobs {
             unfinished: VecDeque::new(),
             upcoming: HashMap::new(),
             waits: Waits::default(),
+            successors: Successors::default(),
         }
     }
 
@@ -487,6 +491,7 @@ impl Jobs {
             let job = &mut self.jobs[*index];
             let mut change: Change = vec![Default::default(); self.shard_count];
             job.reconcile(ownership, CHECKED_PER_TURN_MAX, &mut change);
+            self.successors.expect(std::mem::take(&mut job.gone));
             if job.is_unfinished() && !self.unfinished.contains(&job.name) {
                 self.unfinished.push_back(job.name.clone());
             }
@@ -508,6 +513,7 @@ impl Jobs {
         let mut change: Change = vec![Default::default(); self.shard_count];
         let timelines = [self.timeline.as_deref(), None];
         job.resume(timelines, CHECKED_PER_TURN_MAX, &mut change);
+        self.successors.expect(std::mem::take(&mut job.gone));
         match job.is_unfinished() {
             true => self.unfinished.push_back(name),
             false => self.drop_ended([index].into_iter()),
@@ -639,6 +645,9 @@ impl Jobs {
             job.reconcile(ownership, CHECKED_PER_TURN_MAX, &mut change);
             state.changes.push(change);
         } else {
+            for job in &mut self.jobs {
+                self.successors.expect(std::mem::take(&mut job.gone));
+            }
             self.drop_ended(0..begun);
             let is_empty = |(gone, new): &(Vec<_>, Vec<_>)| gone.is_empty() && new.is_empty();
             state.changes.retain(|change| !change.iter().all(is_empty));

@@ -1,6 +1,7 @@
 //! Starts the shards of the node's own log, at first and whenever their number grows.
 
 use super::Shards;
+use super::cores::usable_cores;
 use crate::options::{Options, RunError, files_for_shards};
 use crate::storage::WatchedFolder;
 use ringscrape_metrics::nofile_limits;
@@ -18,7 +19,6 @@ pub(crate) struct Launcher {
     /// The open files that senders may take.
     pub(crate) for_pushes: u64,
     pub(crate) io: Io,
-    pub(crate) cores: Vec<usize>,
     pub(crate) shared: Shared,
     pub(crate) folder: Arc<WatchedFolder>,
 }
@@ -37,7 +37,8 @@ impl Launcher {
         let (reports, reported) = mpsc::channel(MAILBOX_MESSAGES_MAX);
         // Pin shards to cores only if there is a shard for every core. Otherwise several processes
         // might all pin their shards to the same few cores.
-        let are_pinned = shard_count >= self.cores.len();
+        let cores = usable_cores();
+        let are_pinned = shard_count >= cores.len();
         // Pause scraping after a stall of half the failure detection time, the earliest at which
         // other nodes can declare this node dead.
         let detection_ms = (options.cluster.as_ref()).map_or(0, |one| one.detection_time_ms);
@@ -49,7 +50,7 @@ impl Launcher {
                 shard,
                 shard_count,
                 io: self.io,
-                core: are_pinned.then(|| self.cores[shard % self.cores.len()]),
+                core: are_pinned.then(|| cores[shard % cores.len()]),
                 former: former.clone(),
                 storage_path: options.storage_path.clone(),
                 sync: options.sync,

@@ -3,6 +3,7 @@
 
 mod batching;
 mod clock_steps;
+mod cores;
 mod launcher;
 pub(super) mod outage;
 mod scaling;
@@ -320,6 +321,13 @@ impl Shards {
         question: impl Fn(oneshot::Sender<T>) -> Message,
     ) -> Vec<oneshot::Receiver<T>> {
         ask_each(&self.mailboxes(), question).await
+    }
+
+    /// Tells the shards that other targets continue the series of the removed ones with `keys`.
+    pub(super) async fn keep_series(&self, keys: Vec<u64>) {
+        for (shard, keys) in self.by_shard(keys, |key| *key) {
+            self.send(shard, Message::KeepSeries(keys)).await;
+        }
     }
 
     /// Asks for the statuses of the targets with these keys.

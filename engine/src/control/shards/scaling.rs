@@ -2,10 +2,11 @@
 //!
 //! A run never gives shards up. The next one begins with as many as it has needed.
 
+use super::cores::cores_in_quota;
 use crate::options::{Options, files_for_shards};
 use crate::storage::{Storage, read_json, replace_file};
 use ringscrape_metrics::nofile_limits;
-use ringscrape_shard::internal::Shared;
+use ringscrape_shard::internal::{Cgroups, Shared};
 use std::path::PathBuf;
 use std::sync::atomic::Ordering::Relaxed;
 use tokio::time::{Duration, Instant};
@@ -32,7 +33,12 @@ const NEEDED_FILE: &str = "shards-needed.json";
 pub(crate) struct Scaling {
     shared: Shared,
     storage_path: PathBuf,
-    min: usize,
+    /// `--shards`.
+    fixed: Option<usize>,
+    /// `--shards.max`. Without it, the cores are the limit.
+    given_max: Option<usize>,
+    cgroups: Cgroups,
+    /// The most shards that were allowed when the limits were last read.
     pub(crate) max: usize,
     /// The start of the present window, and `Shared::cpu_us` at that time.
     window: (Instant, u64),
@@ -44,29 +50,44 @@ pub(crate) struct Scaling {
 
 impl Scaling {
     /// Blocks on the disk.
-    pub(crate) fn new(options: &Options, shards_max: usize, shared: Shared) -> Self {
-        let by_memory = shared.budget.limit().bytes / MEMORY_BYTES;
-        let affordable = by_memory.min(files_for_shards(nofile_limits().0) / OPEN_FILES);
-        let max = shards_max.min(affordable as usize);
-        let max = options.shards.unwrap_or(max).max(1);
-        let min = options.shards.unwrap_or(SHARDS_MIN).clamp(1, max);
-        Self {
+    pub(crate) fn new(options: &Options, given_max: Option<usize>, shared: Shared) -> Self {
+        let mut scaling = Self {
             storage_path: options.storage_path.clone(),
-            min,
-            max,
+            fixed: options.shards,
+            given_max,
+            cgroups: Cgroups::mounted(),
+            max: 1,
             window: (Instant::now(), shared.cpu_us.load(Relaxed)),
             proven_at: Instant::now() + PROVEN,
-            needed: min,
+            needed: 1,
             saved: read_json(&options.storage_path.join(NEEDED_FILE)),
             shared,
-        }
+        };
+        scaling.read_limits();
+        scaling
+    }
+
+    fn read_limits(&mut self) {
+        let by_cores = self
+            .given_max
+            .unwrap_or_else(|| cores_in_quota(&self.cgroups));
+        let by_memory = self.shared.budget.limit().bytes / MEMORY_BYTES;
+        let affordable = by_memory.min(files_for_shards(nofile_limits().0) / OPEN_FILES);
+        self.max = self
+            .fixed
+            .unwrap_or(by_cores.min(affordable as usize))
+            .max(1);
+    }
+
+    fn min(&self) -> usize {
+        self.fixed.unwrap_or(SHARDS_MIN).clamp(1, self.max)
     }
 
     /// The number to begin with. While the log `is_holding` samples back, new logs would wait too.
     pub(crate) fn first_count(&self, is_holding: bool) -> usize {
         let before = Storage::shard_count(&self.storage_path).ok();
         let kept = before.filter(|_| is_holding || !self.has_room());
-        kept.unwrap_or(self.saved).clamp(self.min, self.max)
+        kept.unwrap_or(self.saved).clamp(self.min(), self.max)
     }
 
     /// Whether the memory and the disk have room for new shards.
@@ -78,9 +99,9 @@ impl Scaling {
 
     /// Completes when it is time to `measure`. Cancel safe.
     pub(crate) async fn due(&self) {
-        match self.min < self.max {
-            true => tokio::time::sleep_until(self.window.0 + WINDOW).await,
-            false => std::future::pending().await,
+        match self.fixed {
+            None => tokio::time::sleep_until(self.window.0 + WINDOW).await,
+            Some(_) => std::future::pending().await,
         }
     }
 
@@ -90,9 +111,12 @@ impl Scaling {
         let (then, before_us) = std::mem::replace(&mut self.window, (now, cpu_us));
         let cores = (cpu_us - before_us) as f64 / (now - then).as_micros() as f64;
         let wanted = shards_for(cores, targets);
-        let allowed = wanted.clamp(self.min, self.max);
+        if wanted > count {
+            self.read_limits();
+        }
+        let allowed = wanted.clamp(self.min(), self.max);
         self.needed = self.needed.max(allowed);
-        let is_known = self.needed > self.saved.max(self.min) || now >= self.proven_at;
+        let is_known = self.needed > self.saved.max(self.min()) || now >= self.proven_at;
         if is_known && std::mem::replace(&mut self.saved, self.needed) != self.needed {
             let (path, text) = (self.storage_path.join(NEEDED_FILE), self.needed.to_string());
             // Without the file, the next run only has to find the number again.
@@ -127,10 +151,14 @@ mod tests {
     #[tokio::test]
     async fn saturated_shards_grow_to_all_cores_and_a_long_calm_run_saves_fewer() {
         let (dir, shared) = (tempfile::tempdir().unwrap(), Shared::default());
+        shared.budget.set_limit(48 * MEMORY_BYTES);
+        ringscrape_metrics::raise_nofile_limit();
         let mut scaling = Scaling {
             shared: shared.clone(),
             storage_path: dir.path().to_owned(),
-            min: 2,
+            fixed: None,
+            given_max: Some(48),
+            cgroups: Cgroups::mounted(),
             max: 48,
             window: (Instant::now(), 0),
             proven_at: Instant::now() + PROVEN,

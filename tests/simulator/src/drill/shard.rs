@@ -95,6 +95,12 @@ impl Io<'_> {
         }
     }
 
+    fn note_removal(&mut self, key: u64, end_ms: Ms) {
+        self.log.tell(key, |intake, log| {
+            intake.remove((key, end_ms, false), log, self.now_ms)
+        });
+    }
+
     fn forget(&mut self, key: u64) {
         self.log
             .tell(key, |it, log| it.forget(key, log, self.now_ms));
@@ -180,9 +186,12 @@ impl Shard {
             .map(|index| &mut self.entries[index]);
         let entry = entry.filter(|one| !matches!(one.lifecycle, Lifecycle::Leaving(_)));
         io.receive(&last, entry.is_some());
-        entry
-            .into_iter()
-            .for_each(|one| one.continues |= last.parcels.is_some());
+        if let Some(entry) = entry {
+            entry.continues |= last.parcels.is_some();
+            if let Lifecycle::Removed(end_ms) = entry.lifecycle {
+                io.note_removal(entry.target.key, end_ms);
+            }
+        }
         self.inherit(last);
     }
 
@@ -313,10 +322,7 @@ impl Shard {
             let end_ms = entry.next_ms(io.now_ms);
             entry.lifecycle = Lifecycle::Removed(end_ms);
             entry.due_ms = end_ms + entry.target.interval_ms * 11 / 10;
-            let key = entry.target.key;
-            (io.log).tell(key, |it, log| {
-                it.remove((key, end_ms, false), log, io.now_ms)
-            });
+            io.note_removal(entry.target.key, end_ms);
         } else {
             let was_leaving = matches!(entry.lifecycle, Lifecycle::Leaving(_));
             if let (Ending::HandOverTo(node), false) = (series, was_leaving) {
@@ -363,8 +369,17 @@ impl Shard {
     fn scrape(&mut self, index: usize, io: &mut Io<'_>) {
         let entry = &mut self.entries[index];
         let (target, slot_ms) = (entry.target, entry.next_ms(io.now_ms));
-        if !matches!(&entry.lifecycle, Lifecycle::Assigned(Some(until)) if until.at_ms <= slot_ms) {
-            let number = entry.slots.number_at(slot_ms);
+        let until = match &entry.lifecycle {
+            Lifecycle::Assigned(until) => until.as_ref(),
+            _ => None,
+        };
+        let number = entry.slots.number_at(slot_ms);
+        let is_own = until.is_none_or(|until| slot_ms < until.at_ms);
+        let is_too_late = |until: &Until| until.is_too_late(slot_ms, target.interval_ms, io.now_ms);
+        if is_own && until.is_some_and(is_too_late) {
+            io.books.count_missed(&target, number - entry.last_slot);
+            entry.last_slot = number;
+        } else if is_own {
             io.books.count_missed(&target, number - entry.last_slot - 1);
             entry.last_slot = number;
             let is_on_time = io.now_ms - slot_ms <= target.interval_ms / 10;

@@ -1,13 +1,11 @@
 //! Finds how much memory the process may use: the limit of its cgroup, or else the host's memory.
 //!
-//! Source of the formats: cgroups(7), proc_pid_mountinfo(5), and the kernel's
-//! `Documentation/admin-guide/cgroup-v2.rst` and `cgroup-v1/memory.rst`.
+//! Source of the formats: the kernel's `Documentation/admin-guide/cgroup-v2.rst` and
+//! `cgroup-v1/memory.rst`.
 
+use crate::cgroup::{Cgroups, Read};
 use std::fmt;
-use std::path::{Path, PathBuf};
-
-/// Returns the text of a file.
-type Read<'a> = &'a dyn Fn(&Path) -> Option<String>;
+use std::path::Path;
 
 /// Where a limit comes from.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -56,11 +54,10 @@ impl fmt::Display for Limit {
 }
 
 impl Limit {
-    /// `mounts` has lines of `/proc/self/mountinfo`.
-    pub(super) fn find(mounts: &str, read: Read<'_>) -> Self {
+    pub(super) fn find(cgroups: &Cgroups, read: Read<'_>) -> Self {
         let found = [
             (of_host(read), Source::Host),
-            (of_cgroup(mounts, read), Source::Cgroup),
+            (of_cgroup(cgroups, read), Source::Cgroup),
         ];
         let known = found
             .into_iter()
@@ -89,46 +86,17 @@ fn of_host(read: Read<'_>) -> Option<u64> {
 }
 
 /// The lowest limit of the process' cgroups and of all above them that are visible.
-fn of_cgroup(mounts: &str, read: Read<'_>) -> Option<u64> {
-    let groups = read(Path::new("/proc/self/cgroup"))?;
-    let files = mounts
-        .lines()
-        .filter_map(|mount| limit_files(mount, &groups));
+fn of_cgroup(cgroups: &Cgroups, read: Read<'_>) -> Option<u64> {
+    // Above `memory.high` the kernel stalls the process, which misses scrapes too.
+    let names = ["memory.max", "memory.high", "memory.limit_in_bytes"];
+    let folders = cgroups.folders("memory", read);
+    let files = folders
+        .iter()
+        .flat_map(|folder| names.map(|name| folder.join(name)));
     // A cgroup without a limit has the word `max`, or in version 1 a number above any memory.
-    let bytes = |file: PathBuf| read(&file)?.trim().parse().ok();
-    files.flatten().filter_map(bytes).min()
-}
-
-/// The files below one mount point that can hold a limit for the process.
-fn limit_files(mount: &str, groups: &str) -> Option<Vec<PathBuf>> {
-    let (place, kind) = mount.split_once(" - ")?;
-    let mut place = place.split(' ').skip(3);
-    let (root, point) = (place.next()?, Path::new(place.next()?));
-    let has_memory = |list: &str| list.split(',').any(|name| name == "memory");
-    let (is_v2, names): (bool, &[&str]) = match *kind.split(' ').collect::<Vec<_>>() {
-        // Above `memory.high` the kernel stalls the process, which misses scrapes too.
-        ["cgroup2", ..] => (true, &["memory.max", "memory.high"]),
-        ["cgroup", _, options] if has_memory(options) => (false, &["memory.limit_in_bytes"]),
-        _ => return None,
-    };
-    let group = groups.lines().find_map(|line| {
-        let (controllers, path) = line.split_once(':')?.1.split_once(':')?;
-        let is_wanted = if is_v2 {
-            controllers.is_empty()
-        } else {
-            has_memory(controllers)
-        };
-        is_wanted.then_some(Path::new(path))
-    })?;
-    // A container may have only its own cgroup mounted, under a root that it cannot name.
-    // Anywhere but in the usual place, such a mount shows the cgroup of another process.
-    let own = point.starts_with("/sys/fs/cgroup").then_some(Path::new(""));
-    let below = group.strip_prefix(root).ok().or(own)?;
-    let dirs = below.ancestors().map(|dir| point.join(dir));
-    Some(
-        dirs.flat_map(|dir| names.iter().map(move |name| dir.join(name)))
-            .collect(),
-    )
+    files
+        .filter_map(|file| read(&file)?.trim().parse().ok())
+        .min()
 }
 
 #[cfg(test)]
@@ -142,7 +110,7 @@ mod tests {
             ("/proc/meminfo", "MemTotal:        1000 kB\nMemFree: 5 kB\n"),
             ("/proc/self/cgroup", groups),
         ];
-        let limit = Limit::find(mounts, &|path| {
+        let limit = Limit::find(&Cgroups(mounts.to_owned()), &|path| {
             let mut all = proc.iter().chain(files);
             let found = all.find(|(name, _)| Path::new(name) == path);
             found.map(|(_, text)| (*text).to_owned())
@@ -195,6 +163,9 @@ mod tests {
 
     #[test]
     fn without_proc_there_is_no_limit() {
-        assert_eq!(Limit::find("", &|_| None).source, Source::Unknown);
+        assert_eq!(
+            Limit::find(&Cgroups(String::new()), &|_| None).source,
+            Source::Unknown
+        );
     }
 }

@@ -11,6 +11,7 @@ mod limit;
 pub(crate) use ledger::Owner;
 pub use limit::{Limit, Source};
 
+use crate::cgroup::Cgroups;
 use ledger::Ledger;
 use nix::errno::Errno;
 use ringscrape_scrape::Need;
@@ -36,8 +37,7 @@ pub struct Budget {
     /// A copy of `Ledger::refusals` that shards can watch without the lock.
     refusals: AtomicU64,
     targets_refused: AtomicU64,
-    /// The mounted cgroups. Listing them takes milliseconds on a host with many containers.
-    mounts: String,
+    cgroups: Cgroups,
     /// The file stays open, so that it can be read when no descriptor is left. It counts pages of
     /// the given size.
     statm: Option<(File, u64)>,
@@ -45,18 +45,14 @@ pub struct Budget {
 
 impl Default for Budget {
     fn default() -> Self {
-        // The path of any mount may be invalid UTF-8.
-        let all = std::fs::read("/proc/self/mountinfo").unwrap_or_default();
-        let all = String::from_utf8_lossy(&all);
-        let lines = all.split_inclusive('\n');
-        let mounts: String = lines.filter(|line| line.contains(" - cgroup")).collect();
+        let cgroups = Cgroups::mounted();
         let statm = File::open("/proc/self/statm").ok();
         Self {
             given_bytes: OnceLock::new(),
-            ledger: Mutex::new(Ledger::new(find_limit(&mounts).0)),
+            ledger: Mutex::new(Ledger::new(find_limit(&cgroups).0)),
             refusals: AtomicU64::new(0),
             targets_refused: AtomicU64::new(0),
-            mounts,
+            cgroups,
             statm: statm.map(|file| (file, super::heap::page_bytes() as u64)),
         }
     }
@@ -72,7 +68,7 @@ impl Budget {
     /// Finds the limit again, because that of a container can change while it runs.
     pub(crate) fn refresh_limit(&self) {
         if self.given_bytes.get().is_none()
-            && let (limit, true) = find_limit(&self.mounts)
+            && let (limit, true) = find_limit(&self.cgroups)
         {
             self.ledger().limit = limit;
         }
@@ -137,7 +133,7 @@ impl Budget {
 }
 
 /// Returns the limit, and false if it may be wrong because no descriptor was left for a file.
-fn find_limit(mounts: &str) -> (Limit, bool) {
+fn find_limit(cgroups: &Cgroups) -> (Limit, bool) {
     let is_sure = Cell::new(true);
     let read = |path: &Path| {
         let text = std::fs::read_to_string(path);
@@ -147,7 +143,7 @@ fn find_limit(mounts: &str) -> (Limit, bool) {
         }
         text.ok()
     };
-    let limit = Limit::find(mounts, &read);
+    let limit = Limit::find(cgroups, &read);
     (limit, is_sure.get() && limit.source != Source::Unknown)
 }
 

@@ -3,6 +3,7 @@
 //! Every scrape fails at once through `forced_error`, so no network is needed.
 
 mod footprint;
+mod shortage;
 mod starts;
 mod timeouts;
 
@@ -74,7 +75,7 @@ impl Shard {
             monotonic_ns: self.start.monotonic_ns + ahead_ns as u64 + 2_000_000,
         };
         self.scrapes.advance(&mut self.fetcher, now);
-        self.scrapes.time_out(&mut self.fetcher, false);
+        self.scrapes.after_poll(&mut self.fetcher);
         while self.scrapes.hand_over_some() {}
     }
 

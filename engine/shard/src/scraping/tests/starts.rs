@@ -78,6 +78,17 @@ fn late_shard() -> (Shard, i64) {
 }
 
 #[test]
+fn a_last_slot_is_given_up_when_the_next_owners_first_is_nearer() {
+    for (late_ms, scraped) in [(HOUR_MS / 2, 1), (HOUR_MS / 2 + 1, 0)] {
+        let (mut shard, last_ms) = late_shard();
+        shard.at(last_ms + late_ms);
+        assert_eq!(shard.scraped(), scraped);
+        assert_eq!(shard.scrapes.figures.slots_missed_late, 1 - scraped);
+        assert!(shard.entry().lifecycle.is_past_last_slot());
+    }
+}
+
+#[test]
 fn a_planned_return_does_not_cancel_a_late_last_slot() {
     let (mut shard, last_ms) = late_shard();
     shard.assign("1h", slots(last_ms + 2 * HOUR_MS, None));

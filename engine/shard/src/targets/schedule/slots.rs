@@ -81,6 +81,12 @@ impl SlotProgress {
         self.last.saturating_sub(before.last).max(0).unsigned_abs()
     }
 
+    /// How long ago the slot after the last one used has begun.
+    pub(crate) fn late_ms(self, slots: &Slots, now_ms: i64) -> u64 {
+        let slot_ms = slots.time_ms(self.last.saturating_add(1));
+        now_ms.saturating_sub(slot_ms).max(0).unsigned_abs()
+    }
+
     /// The next slot (scheduled scrape) of a target that is not being scraped: the slot after the
     /// last one used, or the current slot if that is later.
     pub fn next(&self, slots: &Slots, now_ms: i64) -> Next {

@@ -1,0 +1,75 @@
+//! Gives the program more to do than it has CPU for, and checks that it blames no healthy target.
+
+use std::time::{Duration, Instant};
+
+use ringscrape_tests::command::assert_contains;
+use ringscrape_tests::engine::{Running, sum_of_metric};
+use ringscrape_tests::exporter::{Exporter, Fault, Page};
+use ringscrape_tests::wait;
+use serde_json::json;
+
+use crate::{LIMIT, ringscrape};
+
+const TARGETS: u64 = 200;
+const SCRAPES: &str = "ringscrape_scrapes_total";
+const MISSED: &str = "ringscrape_slots_missed_total";
+
+/// Lets the process run for 3 ms in each 100, as a container's CPU limit would, until `is_done`.
+fn starve(running: &mut Running, what: &str, is_done: impl Fn(&Running) -> bool) {
+    let deadline = Instant::now() + 4 * LIMIT;
+    while !is_done(running) {
+        assert!(Instant::now() < deadline, "timed out until {what}");
+        running.process.signal(libc::SIGSTOP);
+        std::thread::sleep(Duration::from_millis(97));
+        running.process.signal(libc::SIGCONT);
+        std::thread::sleep(Duration::from_millis(3));
+    }
+}
+
+#[test]
+fn a_shard_that_is_short_of_cpu_scrapes_less_often_and_says_so() {
+    let Some(engine) = ringscrape() else { return };
+    // Reading a body takes milliseconds, and sending it far less.
+    let exporter = Exporter::start(|_| Page::text("\n".repeat(64)).with(Fault::Bomb(3 << 20)));
+    let job = json!({"job_name": "j", "static_configs": exporter.static_configs(TARGETS, "n")});
+    let config = json!({"global": {"scrape_interval": "4s"}, "scrape_configs": [job]});
+    let mut running = Running::start_temp(engine, &config.to_string(), &["--shards=1"]).ready();
+    running.wait_for_metric(SCRAPES, &["ok"], 1.0);
+    let failed = |running: &Running| {
+        let text = running.metrics();
+        let sum = |labels| sum_of_metric(&text, SCRAPES, labels);
+        sum(&[]) - sum(&["\"ok\""])
+    };
+
+    starve(&mut running, "the log names the cause", |running| {
+        running.process.log().contains("short of CPU")
+    });
+    let enough = exporter.served().len() + TARGETS as usize / 4;
+    starve(&mut running, "it goes on", |_| {
+        exporter.served().len() >= enough
+    });
+
+    let fitness = running.get("/api/v1/cluster/fitness").unwrap().json();
+    assert_contains(&fitness["data"]["incidents"].to_string(), "CPU is short");
+    assert_eq!(failed(&running), 0.0);
+    assert!(running.metric(MISSED, &["late"]) > 0.0);
+    assert_eq!(running.metric(MISSED, &["overrun"]), 0.0);
+}
+
+#[test]
+fn an_endless_body_times_out_and_holds_up_no_other_scrape() {
+    let Some(engine) = ringscrape() else { return };
+    // Inflating this takes far longer than sending it, so there is always more to read.
+    let lines = format!("x 1\n{}", "\n".repeat(200_000));
+    let endless = Exporter::start(move |_| Page::text(lines.clone()).with(Fault::Bomb(1 << 36)));
+    let healthy = Exporter::counting();
+    let job = |name, timeout, targets| json!({"job_name": name, "scrape_timeout": timeout, "static_configs": targets});
+    let jobs = [
+        job("endless", "300ms", endless.static_configs(1, "n")),
+        job("healthy", "1s", healthy.static_configs(50, "n")),
+    ];
+    let config = json!({"global": {"scrape_interval": "1s"}, "scrape_configs": jobs});
+    let running = Running::start_temp(engine, &config.to_string(), &["--shards=1"]).ready();
+    running.wait_for_metric(SCRAPES, &["timeout_body"], 2.0);
+    wait::until_true("the others go on", LIMIT, || healthy.served().len() >= 100);
+}
