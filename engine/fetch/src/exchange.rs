@@ -121,6 +121,8 @@ pub(super) struct Exchange {
     pub(super) wire_bytes: u64,
     /// How much of the budgets of `Fetcher::poll` this fetch has used.
     pub(super) work_bytes: usize,
+    /// How long it has been able to make progress while other fetches had their turns.
+    pub(super) waited_ns: u64,
     reader: ResponseReader,
     keep_alive: bool,
     status: u16,
@@ -156,6 +158,7 @@ impl Exchange {
             last_arrival_unix_ns: None,
             wire_bytes: 0,
             work_bytes: 0,
+            waited_ns: 0,
             reader: ResponseReader::default(),
             keep_alive: false,
             status: 0,

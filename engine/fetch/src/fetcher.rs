@@ -60,10 +60,12 @@ pub struct Fetcher<D: Driver = Epoll> {
     driver: D,
     limits: FetcherLimits,
     entries: Vec<Entry<D::Connection>>,
-    /// The ids of the targets whose fetch can make progress, without duplicates.
-    ready: VecDeque<u32>,
-    /// The same for the fetches beyond `LONG_BYTES`.
+    /// The ids of the targets whose fetch can make progress, without duplicates, and since when.
+    ready: VecDeque<(u32, u64)>,
+    /// The ids of those whose fetch is beyond `LONG_BYTES`.
     ready_long: VecDeque<u32>,
+    /// The monotonic time of the latest poll.
+    polled_ns: u64,
     is_behind: bool,
     /// The ids of the targets that wait because the limit on concurrently read responses is
     /// reached. Some may no longer be waiting.
@@ -120,6 +122,7 @@ impl<D: Driver> Fetcher<D> {
             entries: Vec::new(),
             ready: VecDeque::new(),
             ready_long: VecDeque::new(),
+            polled_ns: 0,
             is_behind: false,
             parked: VecDeque::new(),
             slots_used: 0,
@@ -161,6 +164,7 @@ impl<D: Driver> Fetcher<D> {
     pub fn poll<S: BodySink>(&mut self, now: Now, sink: &mut S) -> io::Result<bool> {
         self.pool.budget = self.limits.poll_bytes_max;
         self.pool.trim(now.monotonic_ns);
+        self.polled_ns = now.monotonic_ns;
         loop {
             let mut events = std::mem::take(&mut self.events);
             events.clear();
@@ -172,8 +176,12 @@ impl<D: Driver> Fetcher<D> {
             self.events = events;
             result?;
             while self.pool.budget > 0
-                && let Some(id) = self.ready.pop_front()
+                && let Some((id, since_ns)) = self.ready.pop_front()
             {
+                if let Some(exchange) = &mut self.entries[id as usize].exchange {
+                    let since_ns = since_ns.max(exchange.started.monotonic_ns);
+                    exchange.waited_ns += now.monotonic_ns.saturating_sub(since_ns);
+                }
                 self.give_turn(id, now, sink);
             }
             self.admit(now.monotonic_ns);
@@ -196,6 +204,16 @@ impl<D: Driver> Fetcher<D> {
     #[doc(hidden)]
     pub fn is_behind(&self) -> bool {
         self.is_behind
+    }
+
+    /// How long the fetch of `id` has waited for other fetches, which is not its target's fault.
+    #[doc(hidden)]
+    pub fn waited_ns(&self, id: u32) -> u64 {
+        let exchange = self
+            .entries
+            .get(id as usize)
+            .and_then(|entry| entry.exchange.as_ref());
+        exchange.map_or(0, |exchange| exchange.waited_ns)
     }
 
     /// Fails the fetch of `id` with a timeout error, if one is in flight.
@@ -281,10 +299,11 @@ impl<D: Driver> Fetcher<D> {
     /// The fetcher's memory use. Cheap to compute.
     pub fn memory_use(&self) -> MemoryUse {
         let bodies = self.pool.memory_use();
-        let queues = self.ready.capacity() + self.parked.capacity() + self.idle.capacity();
+        let queues = self.ready_long.capacity() + self.parked.capacity() + self.idle.capacity();
         MemoryUse {
             connections_bytes: self.entries.capacity() * size_of::<Entry<D::Connection>>()
                 + self.in_flight * size_of::<Exchange>()
+                + self.ready.capacity() * size_of::<(u32, u64)>()
                 + queues * size_of::<u32>(),
             bodies_bytes: bodies.bodies_bytes,
             pooled_bytes: bodies.pooled_bytes + self.driver.memory_bytes(),
@@ -334,7 +353,7 @@ impl<D: Driver> Fetcher<D> {
         }
         match &entry.exchange {
             Some(exchange) if exchange.work_bytes > LONG_BYTES => self.ready_long.push_back(id),
-            _ => self.ready.push_back(id),
+            _ => self.ready.push_back((id, self.polled_ns)),
         }
     }
 

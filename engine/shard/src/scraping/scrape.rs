@@ -360,7 +360,7 @@ impl Scrapes {
             let entry = self.targets.get(index);
             // A later scrape of the target would have a timer.
             if entry.is_some_and(|entry| entry.running.is_some() && entry.timer.is_none()) {
-                if let Some(left_ms) = self.time_owed_ms(index) {
+                if let Some(left_ms) = self.time_owed_ms(fetcher, index) {
                     self.set_timer(index, self.now.unix_ns / 1_000_000 + left_ms as i64);
                     continue;
                 }
@@ -371,12 +371,16 @@ impl Scrapes {
         }
     }
 
-    /// How much longer an overdue body may take because the shard has relabelled lines meanwhile. A
-    /// timeout would discard that work, and so each scrape of a large body would time out.
-    fn time_owed_ms(&self, index: usize) -> Option<u64> {
+    /// How much longer an overdue fetch may take because it has waited for others, or the shard has
+    /// relabelled lines meanwhile. Otherwise each scrape of a large body would time out.
+    fn time_owed_ms(&self, fetcher: &Fetcher, index: usize) -> Option<u64> {
         let entry = &self.targets[index];
-        let running = entry.running.as_ref().filter(|one| one.reader.is_some())?;
-        let own_us = self.checking_us - running.checking_us;
+        let running = entry.running.as_ref()?;
+        let checking_us = match running.reader {
+            Some(_) => self.checking_us - running.checking_us,
+            None => 0,
+        };
+        let own_us = checking_us + fetcher.waited_ns(index as u32) / 1_000;
         let end_ms = (running.started_us + own_us) / 1_000 + entry.target.timeout_ms;
         let left_ms = end_ms.saturating_sub(self.now.monotonic_ns / 1_000_000);
         (own_us > 0 && left_ms > 0).then_some(left_ms)
@@ -476,8 +480,9 @@ impl Scrapes {
         }
         let entry = &mut self.targets[index];
         entry.rest();
-        // If a scrape that is shorter than its interval reaches into the next slot, it began late.
-        if entry.is_catching_up || duration_us / 1_000 < entry.slots.interval_ms() {
+        // A scrape overruns only if its target is slow, and not because the shard is late.
+        let is_slow = duration_us / 1_000 >= entry.slots.interval_ms() && self.starts.is_empty();
+        if entry.is_catching_up || !is_slow {
             return self.schedule(index);
         }
         let until_ms = entry.lifecycle.until_ms();
