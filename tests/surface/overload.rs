@@ -14,6 +14,11 @@ const TARGETS: u64 = 200;
 const SCRAPES: &str = "ringscrape_scrapes_total";
 const MISSED: &str = "ringscrape_slots_missed_total";
 
+/// A page of this size that takes far longer to read than to send, and has few lines to keep.
+fn long_page(bytes: u64) -> Page {
+    Page::text(format!("x 1\n{}", "#\n".repeat(50_000))).with(Fault::Bomb(bytes))
+}
+
 /// Lets the process run for 3 ms in each 100, as a container's CPU limit would, until `is_done`.
 fn starve(running: &mut Running, what: &str, is_done: impl Fn(&Running) -> bool) {
     let deadline = Instant::now() + 4 * LIMIT;
@@ -29,8 +34,7 @@ fn starve(running: &mut Running, what: &str, is_done: impl Fn(&Running) -> bool)
 #[test]
 fn a_shard_that_is_short_of_cpu_scrapes_less_often_and_says_so() {
     let Some(engine) = ringscrape() else { return };
-    // Reading a body takes milliseconds, and sending it far less.
-    let exporter = Exporter::start(|_| Page::text("\n".repeat(64)).with(Fault::Bomb(3 << 20)));
+    let exporter = Exporter::start(|_| long_page(8 << 20));
     let job = json!({"job_name": "j", "static_configs": exporter.static_configs(TARGETS, "n")});
     let config = json!({"global": {"scrape_interval": "4s"}, "scrape_configs": [job]});
     let mut running = Running::start_temp(engine, &config.to_string(), &["--shards=1"]).ready();
@@ -59,9 +63,7 @@ fn a_shard_that_is_short_of_cpu_scrapes_less_often_and_says_so() {
 #[test]
 fn an_endless_body_times_out_and_holds_up_no_other_scrape() {
     let Some(engine) = ringscrape() else { return };
-    // Inflating this takes far longer than sending it, so there is always more to read.
-    let lines = format!("x 1\n{}", "\n".repeat(200_000));
-    let endless = Exporter::start(move |_| Page::text(lines.clone()).with(Fault::Bomb(1 << 36)));
+    let endless = Exporter::start(|_| long_page(1 << 36));
     let healthy = Exporter::counting();
     let job = |name, timeout, targets| json!({"job_name": name, "scrape_timeout": timeout, "static_configs": targets});
     let jobs = [

@@ -103,3 +103,21 @@ fn a_very_long_body_goes_on_without_keeping_the_fetcher_behind() {
     client.settle();
     assert_eq!(client.sink.take(0).1.unwrap().body_bytes, 24 << 20);
 }
+
+#[test]
+fn a_fetch_knows_how_long_it_has_waited_for_others() {
+    let mut client = Client::new(FetcherLimits::default(), 0, 64 << 10);
+    for id in 0..2 {
+        client.script(vec![Act::Bytes(ok("", &exposition(2 << 20)))]);
+        client.start(id, &["10.0.0.1:1"]);
+    }
+    for second in 0..3 {
+        let now = Now {
+            monotonic_ns: second * 1_000_000_000,
+            unix_ns: 0,
+        };
+        client.fetcher.poll(now, &mut client.sink).unwrap();
+    }
+    assert!(client.fetcher.waited_ns(1) >= 1_000_000_000);
+    assert_eq!(client.fetcher.waited_ns(2), 0);
+}
