@@ -165,6 +165,12 @@ impl<D: Driver> Fetcher<D> {
         self.pool.budget = self.limits.poll_bytes_max;
         self.pool.trim(now.monotonic_ns);
         self.polled_ns = now.monotonic_ns;
+        while self.pool.budget > 0
+            && let Some(id) = self.ready_long.pop_front()
+        {
+            self.give_turn(id, now, sink);
+        }
+        self.pool.budget = self.limits.poll_bytes_max;
         loop {
             let mut events = std::mem::take(&mut self.events);
             events.clear();
@@ -189,12 +195,6 @@ impl<D: Driver> Fetcher<D> {
             if !self.is_behind || self.pool.budget == 0 {
                 break;
             }
-        }
-        self.pool.budget = self.limits.poll_bytes_max;
-        while self.pool.budget > 0
-            && let Some(id) = self.ready_long.pop_front()
-        {
-            self.give_turn(id, now, sink);
         }
         self.driver.flush()?;
         Ok(self.is_behind || !self.ready.is_empty() || !self.ready_long.is_empty())
