@@ -16,10 +16,8 @@ const REPEAT_LEN_MIN: usize = 4;
 const MATCH_LEN_MIN: usize = 6;
 /// Matches that are used only once are searched in haste: they have to be this long, and after
 /// every `1 << SKIP_LOG` literals in a row, one more position is passed over.
-const HASTY_LEN_MIN: usize = 12;
+const HASTY_LEN_MIN: usize = 14;
 const SKIP_LOG: u32 = 3;
-/// In haste, a match of this length at a repeated offset is taken without a look at another.
-const HASTY_LEN_ENOUGH: usize = 16;
 /// How much longer than one at a repeated offset a match has to be.
 const OFFSET_BYTES: usize = 2;
 /// A window whose capacity is above this is freed when a request uses only a quarter of it.
@@ -56,8 +54,6 @@ pub(super) struct Search {
     repeats: [usize; 2],
     /// The size of the window before the latest `clear`.
     used: usize,
-    /// Whether `flush` takes its time, because this is how the input is sent each time.
-    pub(super) is_thorough: bool,
 }
 
 impl Search {
@@ -96,10 +92,7 @@ impl Search {
                 sink.copy(found.end - found.start, found.distance);
                 written = found.end;
             };
-            match self.is_thorough {
-                true => self.search::<false>(shift, take),
-                false => self.search::<true>(shift, take),
-            }
+            self.search::<true>(shift, take);
             sink.literal(&self.window[written..]);
         }
     }
@@ -120,7 +113,7 @@ impl Search {
             self.table.clear();
             let slots = (self.used.max(self.window.len()) / BYTES_PER_SLOT).next_power_of_two();
             self.table.resize(slots.clamp(SLOTS_MIN, SLOTS_MAX), 0);
-        } else if self.pending_len() >= 2 * self.table.len() {
+        } else if self.pending_len() >= self.table.len() / 4 {
             self.table.chunks(1 << 10).for_each(prefetch);
         }
         if self.stretches.last().is_none_or(|last| last.shift != shift) {
@@ -150,7 +143,8 @@ impl Search {
                     break;
                 }
             }
-            let is_enough = IS_HASTY && len >= HASTY_LEN_ENOUGH;
+            // A longer match elsewhere would displace an offset that the next series repeats.
+            let is_enough = IS_HASTY && len > 0;
             let is_likely = (source < at) & (source != from) & !is_enough;
             if is_likely && equal(source) >= MATCH_LEN_MIN {
                 let (of, end) = stretch_of(&self.stretches, source, window.len());
@@ -217,7 +211,7 @@ fn scan<const IS_HASTY: bool>(
         }
         let repeats_at =
             |offset| word_at(window, *at - offset).map(|old| old as u32) == Some(word as u32);
-        if repeats_at(repeats[0]) || (!IS_HASTY && repeats_at(repeats[1])) {
+        if repeats_at(repeats[0]) || repeats_at(repeats[1]) {
             return Some((word, usize::MAX));
         }
         *at += 1 + usize::from(IS_HASTY) * ((*at - literals_start) >> SKIP_LOG);

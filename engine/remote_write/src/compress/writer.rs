@@ -153,7 +153,6 @@ impl<S: Sink> Writer<S> {
     ) -> Counts {
         self.series += range.len();
         self.search.flush(&mut self.sink);
-        self.search.is_thorough = scrape.route.has(Route::PUSHED);
         let mut encoder = Encoder::new(scrape, target, options);
         let start = self.len();
         let len_end = options.len_end(start);
