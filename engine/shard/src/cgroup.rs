@@ -3,10 +3,26 @@
 //! Source of the formats: cgroups(7), proc_pid_mountinfo(5), and the kernel's
 //! `Documentation/admin-guide/cgroup-v2.rst` and `scheduler/sched-bwc.rst`.
 
+use nix::errno::Errno;
+use std::cell::Cell;
 use std::path::{Path, PathBuf};
 
 /// Returns the text of a file.
 pub(crate) type Read<'a> = &'a dyn Fn(&Path) -> Option<String>;
+
+/// Runs `find` on the real files. Also returns false if no descriptor was left for one of them.
+pub(crate) fn find_in_files<T>(find: impl FnOnce(Read<'_>) -> T) -> (T, bool) {
+    let is_sure = Cell::new(true);
+    let found = find(&|path| {
+        let text = std::fs::read_to_string(path);
+        let code = text.as_ref().err().and_then(std::io::Error::raw_os_error);
+        if let Some(Errno::EMFILE | Errno::ENFILE) = code.map(Errno::from_raw) {
+            is_sure.set(false);
+        }
+        text.ok()
+    });
+    (found, is_sure.get())
+}
 
 /// The lines of `/proc/self/mountinfo` that are about cgroups. Listing them takes milliseconds on a
 /// host with many containers, so they are read once.
@@ -23,9 +39,11 @@ impl Cgroups {
         Self(lines.filter(|line| line.contains(" - cgroup")).collect())
     }
 
-    /// The present CPU quota in cores, rounded up, if there is one.
+    /// The present CPU quota in cores, rounded up, if there is one. While descriptors are short, it
+    /// counts as one core, so that no shard is added on a guess.
     pub fn quota_cores(&self) -> Option<usize> {
-        self.find_quota(&|path| std::fs::read_to_string(path).ok())
+        let (cores, is_sure) = find_in_files(|read| self.find_quota(read));
+        if is_sure { cores } else { Some(1) }
     }
 
     fn find_quota(&self, read: Read<'_>) -> Option<usize> {

@@ -156,17 +156,15 @@ impl Scrapes {
     fn mark_removed(&mut self, index: usize, has_successor: bool) {
         let entry = &mut self.targets[index];
         let interval_ms = entry.slots.interval_ms() as i64;
-        let end_ms = entry
-            .progress
-            .next(&entry.slots, self.now.unix_ns / 1_000_000)
-            .at_ms;
+        let now_ms = self.now.unix_ns / 1_000_000;
+        let end_ms = entry.progress.next(&entry.slots, now_ms).at_ms;
         entry.lifecycle = Lifecycle::Removed {
             stale_at_ms: (!has_successor).then_some(end_ms),
         };
         self.note_removal(index);
         // Wait another 1.1 scrape intervals before writing staleness markers, as Prometheus does.
         // The target may come back meanwhile, or turn up in another job.
-        self.set_timer(index, end_ms + interval_ms + interval_ms / 10);
+        self.set_timer(index, end_ms.max(now_ms) + interval_ms + interval_ms / 10);
     }
 
     /// Tells aggregation if the target's series are going to get staleness markers.

@@ -11,14 +11,11 @@ mod limit;
 pub(crate) use ledger::Owner;
 pub use limit::{Limit, Source};
 
-use crate::cgroup::Cgroups;
+use crate::cgroup::{Cgroups, find_in_files};
 use ledger::Ledger;
-use nix::errno::Errno;
 use ringscrape_scrape::Need;
-use std::cell::Cell;
 use std::fs::File;
 use std::os::unix::fs::FileExt;
-use std::path::Path;
 use std::sync::atomic::AtomicU64;
 use std::sync::atomic::Ordering::Relaxed;
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
@@ -134,17 +131,8 @@ impl Budget {
 
 /// Returns the limit, and false if it may be wrong because no descriptor was left for a file.
 fn find_limit(cgroups: &Cgroups) -> (Limit, bool) {
-    let is_sure = Cell::new(true);
-    let read = |path: &Path| {
-        let text = std::fs::read_to_string(path);
-        let code = text.as_ref().err().and_then(std::io::Error::raw_os_error);
-        if let Some(Errno::EMFILE | Errno::ENFILE) = code.map(Errno::from_raw) {
-            is_sure.set(false);
-        }
-        text.ok()
-    };
-    let limit = Limit::find(cgroups, &read);
-    (limit, is_sure.get() && limit.source != Source::Unknown)
+    let (limit, is_sure) = find_in_files(|read| Limit::find(cgroups, read));
+    (limit, is_sure && limit.source != Source::Unknown)
 }
 
 /// The memory that one running scrape may use. Dropping it gives the memory back.

@@ -40,6 +40,23 @@ fn a_target_that_is_removed_while_it_waits_is_not_scraped() {
 }
 
 #[test]
+fn a_target_that_is_removed_late_in_its_slot_waits_an_interval_for_a_successor() {
+    let (mut shard, slot_ms) = shard_with_waiting_target();
+    shard.scrapes.pause();
+    shard.at(slot_ms + HOUR_MS - 1);
+    let removal = Removal {
+        key: shard.entry().target.key.0,
+        series: Ending::Stale,
+    };
+    shard.scrapes.remove(&mut shard.fetcher, &removal);
+    shard.scrapes.resume();
+    shard.at(slot_ms + 2 * HOUR_MS);
+    assert_eq!(shard.scrapes.targets.len(), 1);
+    shard.at(slot_ms + 3 * HOUR_MS);
+    assert_eq!(shard.scrapes.targets.len(), 0);
+}
+
+#[test]
 fn a_target_that_waits_when_scraping_pauses_is_scraped_once_afterwards() {
     let (mut shard, _) = shard_with_waiting_target();
     shard.scrapes.pause();
