@@ -2,6 +2,7 @@
 
 use ringscrape_wal::scrape::Position;
 use serde::{Deserialize, Serialize};
+use std::collections::BTreeSet;
 
 /// One of a node's logs: the id of an adopted one, or `None` for its own.
 pub type LogId = Option<String>;
@@ -138,7 +139,19 @@ impl From<Outcome> for String {
 }
 
 /// Splits an entry of `Reply::Lacking` after the endpoint's identity. The rest names a part of the
-/// endpoint's samples, such as a tenant's, and only the shards read it.
+/// endpoint's samples, such as a tenant's.
 pub(crate) fn split_lacking(entry: &str) -> (&str, &str) {
     entry.split_at(entry.find('\0').unwrap_or(entry.len()))
+}
+
+/// Begins the part of an entry that lists the keys of late targets.
+const TARGET_KEYS: &str = "\0#";
+
+/// The same entries, but with a whole endpoint in place of the keys of its late targets.
+pub(crate) fn without_target_keys(lacking: &[String]) -> Vec<String> {
+    let entries = lacking.iter().map(|entry| match split_lacking(entry) {
+        (identity, part) if part.starts_with(TARGET_KEYS) => identity.to_owned(),
+        _ => entry.clone(),
+    });
+    Vec::from_iter(BTreeSet::from_iter(entries))
 }

@@ -45,6 +45,8 @@ const RARE: &[u64] = &[
 ];
 
 const RARE_SHAPED: &[u64] = &[
+    167345921, // A paused node's results are late targets, and its peers have markers for them.
+    167346798, // The same during a reload.
     86500394,  // A target is removed between its last scrape and its handover.
     77001507,  // All stop, and one disk has room again just too late for the checkpoint.
     7101384,   // A promise of inputs comes back to the node that has made it.

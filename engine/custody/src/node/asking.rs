@@ -8,7 +8,7 @@ use super::stalls::{self, REVIEW_MS};
 use super::{Custody, MembersFor, Pair, Pending};
 use crate::effects::{Effect, Member, Note, Opening, Question, Reply, Ticket};
 use crate::fences::{Holder, PATIENCE_MS, Wait};
-use crate::protocol::{Mark, Notice, Source};
+use crate::protocol::{Mark, Notice, Source, without_target_keys};
 use crate::receivers;
 use crate::watch::{LogStatus, Status, Watch, Watched};
 use ringscrape_config::Destination;
@@ -416,9 +416,23 @@ impl Custody {
         let entries = entries.chain(standing.stalls.values_mut().map(|stall| &mut stall.entries));
         receivers::add_own_identities(entries, theirs, &self.destinations);
         self.close_again(pair);
+        // The holder names late targets by its own keys, which mean nothing to these waits.
+        let waits = self.logs[&pair.log].waits.of(&pair.source).iter();
+        let with_other_keys = waits.filter(|wait| !wait.has_same_keys && self.has_other_keys(wait));
+        let with_other_keys = BTreeSet::from_iter(with_other_keys.map(|wait| wait.serial));
         for (mark, lacking) in lacking {
             let is_its = |wait: &Wait| is_believed(wait) && wait.mark.as_ref() == Some(&mark);
-            self.open(pair, is_its, &Opening::all_but(&lacking));
+            let has_other_keys = |wait: &Wait| with_other_keys.contains(&wait.serial);
+            self.open(
+                pair,
+                |wait| is_its(wait) && !has_other_keys(wait),
+                &Opening::all_but(&lacking),
+            );
+            self.open(
+                pair,
+                |wait| is_its(wait) && has_other_keys(wait),
+                &Opening::all_but(&without_target_keys(&lacking)),
+            );
         }
     }
 }

@@ -181,16 +181,19 @@ impl Custody {
         holders.iter().for_each(|holder| self.watch_soon(holder));
     }
 
-    /// Each node has keys of its own for the results of aggregation. A change of keys matters for
-    /// as long as samples from before it may be waiting.
+    /// A change of keys matters for as long as samples from before it may be waiting.
     fn has_same_keys(&mut self, wait: &Wait) -> bool {
         if self.logs[&OWN].waits.is_empty() {
             self.rekeyed_ms
                 .take_if(|at_ms| *at_ms < self.now.unix_ms - RECENT_MS);
         }
-        self.rekeyed_ms.is_none()
-            && !wait.is_for_all()
-            && !wait.keys().any(|key| self.results.has_key(key))
+        !wait.is_for_all() && !self.has_other_keys(wait)
+    }
+
+    /// Whether the awaited log is known to have the wait's series under other keys. Each node has
+    /// keys of its own for the results of aggregation.
+    pub(super) fn has_other_keys(&self, wait: &Wait) -> bool {
+        self.rekeyed_ms.is_some() || wait.keys().any(|key| self.results.has_key(key))
     }
 
     pub(super) fn on_held(&mut self, log: &LogId, number: u64, then: AfterSave, reply: Reply) {
