@@ -6,6 +6,7 @@
 
 use super::sink::Sink;
 use ringscrape_base::prefetch::prefetch;
+use std::ops::RangeInclusive;
 
 /// The table has a slot for every `BYTES_PER_SLOT` of the window, within these limits.
 const SLOTS_MIN: usize = 1 << 13;
@@ -16,8 +17,11 @@ const REPEAT_LEN_MIN: usize = 4;
 const MATCH_LEN_MIN: usize = 6;
 /// Matches that are used only once are searched in haste: they have to be this long, and after
 /// every `1 << SKIP_LOG` literals in a row, one more position is passed over.
-const HASTY_LEN_MIN: usize = 14;
+const HASTY_LEN_MIN: usize = 11;
 const SKIP_LOG: u32 = 3;
+/// A series ends with a value and a timestamp, in which a search seldom finds a match. So if one
+/// ends this far from the series' end, a hasty search goes on in the timestamp's last bytes.
+const SAMPLE_FROM_END: RangeInclusive<usize> = 3..=15;
 /// How much longer than one at a repeated offset a match has to be.
 const OFFSET_BYTES: usize = 2;
 /// A window whose capacity is above this is freed when a request uses only a quarter of it.
@@ -127,9 +131,24 @@ impl Search {
         let mut held = Match::default();
         let (mut written, mut at) = (start, start);
         (held.start, held.end) = (start, start);
-        while let Some((word, source)) =
-            scan::<IS_HASTY>(window, table, (&mut at, held.end), repeats)
-        {
+        // It is kept unless the next one leaves fewer of its bytes than this.
+        let uncovered_min = if IS_HASTY { 2 } else { REPEAT_LEN_MIN };
+        let mut series_end = start;
+        loop {
+            let mut literals_start = held.end;
+            if IS_HASTY {
+                while series_end <= at {
+                    series_end = end_of_series(window, series_end);
+                }
+                if SAMPLE_FROM_END.contains(&(series_end - at)) {
+                    at = series_end - SAMPLE_FROM_END.start();
+                    literals_start = at;
+                }
+            }
+            let next = scan::<IS_HASTY>(window, table, (&mut at, literals_start), repeats);
+            let Some((word, source)) = next else {
+                break;
+            };
             let equal = |source: usize| {
                 word_at(window, source).map_or(0, |old| (old ^ word).trailing_zeros() as usize / 8)
             };
@@ -168,7 +187,7 @@ impl Search {
                 end: at + len,
                 distance: at + shift - (from + stretch.shift),
             };
-            if found.start >= held.start + REPEAT_LEN_MIN.min(held.end - held.start) {
+            if found.start >= held.start + uncovered_min.min(held.end - held.start) {
                 found.start = found.start.max(held.end);
                 if held.start < held.end {
                     take(window, held);
@@ -216,6 +235,20 @@ fn scan<const IS_HASTY: bool>(
         }
         *at += 1 + usize::from(IS_HASTY) * ((*at - literals_start) >> SKIP_LOG);
     }
+}
+
+/// Where the encoded series ends that begins at `start`. For other bytes it is any later position.
+#[inline(always)]
+fn end_of_series(window: &[u8], start: usize) -> usize {
+    let mut len = 0;
+    let varint = window.iter().skip(start + 1).take(4);
+    for (index, byte) in varint.enumerate() {
+        len |= usize::from(byte & 0x7f) << (7 * index);
+        if byte & 0x80 == 0 {
+            return start + 2 + index + len;
+        }
+    }
+    usize::MAX
 }
 
 /// The stretch that holds position `at`, and its end.
