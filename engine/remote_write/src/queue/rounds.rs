@@ -20,10 +20,16 @@ const HASHES_BYTES_MAX: usize = 32 << 20;
 /// An estimate of a cached block's memory besides its hashes.
 const BLOCK_BYTES: usize = 96;
 
+/// It can be short, because two series with the same hash only end a round early.
+type SeriesHash = u32;
+
+/// The hash of the series that write relabelling drops, and of no other.
+const DROPPED: SeriesHash = 0;
+
 /// The hashes of pushed blocks' labels as they are sent. A series can be in several blocks, and
 /// write relabelling can make one series of several.
 #[derive(Debug)]
-pub(super) struct SeriesHashes(Generations<Id, (Weak<Block>, Arc<[u64]>)>);
+pub(super) struct SeriesHashes(Generations<Id, (Weak<Block>, Arc<[SeriesHash]>)>);
 
 impl SeriesHashes {
     pub(super) fn new() -> Self {
@@ -31,7 +37,7 @@ impl SeriesHashes {
     }
 
     /// The series of a record that write relabelling keeps.
-    pub(super) fn of(&mut self, scrape: &Scrape, deriver: &mut Deriver) -> Vec<u64> {
+    pub(super) fn of(&mut self, scrape: &Scrape, deriver: &mut Deriver) -> Vec<SeriesHash> {
         let mut own = Vec::with_capacity(scrape.values.len());
         for run in &scrape.layout.runs {
             let all = match self.0.get(&run.block.id) {
@@ -43,12 +49,16 @@ impl SeriesHashes {
                     .unwrap_or_default(),
             );
         }
-        let dropped = xxh3_64(&[]);
-        own.retain(|hash| *hash != dropped);
+        own.retain(|hash| *hash != DROPPED);
         own
     }
 
-    fn add(&mut self, block: &Arc<Block>, scrape: &Scrape, deriver: &mut Deriver) -> Arc<[u64]> {
+    fn add(
+        &mut self,
+        block: &Arc<Block>,
+        scrape: &Scrape,
+        deriver: &mut Deriver,
+    ) -> Arc<[SeriesHash]> {
         if self.0.has_grown() {
             self.sweep();
         }
@@ -61,9 +71,12 @@ impl SeriesHashes {
         let hash = |index| {
             sent.clear();
             labels.put(index, &target.labels, &mut sent);
-            xxh3_64(&sent)
+            match sent.is_empty() {
+                true => DROPPED,
+                false => (xxh3_64(&sent) as SeriesHash).max(DROPPED + 1),
+            }
         };
-        let hashes: Arc<[u64]> = (0..labels.count()).map(hash).collect();
+        let hashes: Arc<[SeriesHash]> = (0..labels.count()).map(hash).collect();
         let cached = (Arc::downgrade(block), hashes.clone());
         (self.0).insert(block.id, cached, BLOCK_BYTES + size_of_val(&*hashes));
         hashes
@@ -82,7 +95,20 @@ impl SeriesHashes {
 struct Round {
     first: Position,
     last: Option<Position>,
-    series: AHashSet<u64>,
+    /// The series of its last record. Most rounds get no other, so these are not in a set yet.
+    latest: Vec<SeriesHash>,
+    earlier: AHashSet<SeriesHash>,
+}
+
+impl Round {
+    fn len(&self) -> usize {
+        self.latest.len() + self.earlier.len()
+    }
+
+    fn has_any(&mut self, series: &[SeriesHash]) -> bool {
+        self.earlier.extend(self.latest.drain(..));
+        series.iter().any(|hash| self.earlier.contains(hash))
+    }
 }
 
 /// The latest round of some targets. Forgetting one only ends it early.
@@ -96,14 +122,18 @@ impl Rounds {
     /// The position of the first record in the round of this one, which is its target's next or
     /// latest.
     #[inline]
-    pub(super) fn of(&mut self, entry: &Entry, series: impl FnOnce() -> Vec<u64>) -> Position {
+    pub(super) fn of(
+        &mut self,
+        entry: &Entry,
+        series: impl FnOnce() -> Vec<SeriesHash>,
+    ) -> Position {
         match entry.scrape.route.has(Route::PUSHED) {
             true => self.of_pushed(entry, series),
             false => entry.position,
         }
     }
 
-    fn of_pushed(&mut self, entry: &Entry, series: impl FnOnce() -> Vec<u64>) -> Position {
+    fn of_pushed(&mut self, entry: &Entry, series: impl FnOnce() -> Vec<SeriesHash>) -> Position {
         let key = entry.scrape.target.key;
         match self.by_target.get(&key) {
             Some(round) if round.last == Some(entry.position) => return round.first,
@@ -113,22 +143,23 @@ impl Rounds {
         let round = self.by_target.entry(key).or_default();
         let before = round.last.replace(entry.position);
         let own = series();
-        self.series -= round.series.len();
+        self.series -= round.len();
         let follows = before.is_some_and(|before| before < entry.position);
-        if !follows || own.iter().any(|hash| round.series.contains(hash)) {
-            (round.first, round.series) = (entry.position, AHashSet::new());
+        if !follows || round.has_any(&own) {
+            round.first = entry.position;
+            round.earlier = AHashSet::new();
         }
-        round.series.extend(own);
-        self.series += round.series.len();
+        round.latest = own;
+        self.series += round.len();
         round.first
     }
 
     pub(super) fn memory_bytes(&self) -> usize {
-        2 * size_of::<u64>() * self.series + size_of::<Round>() * self.by_target.capacity()
+        2 * size_of::<SeriesHash>() * self.series + size_of::<Round>() * self.by_target.capacity()
     }
 
     pub(super) fn retain(&mut self, is_kept: impl Fn(u64) -> bool) {
         self.by_target.retain(|key, _| is_kept(*key));
-        self.series = self.by_target.values().map(|own| own.series.len()).sum();
+        self.series = self.by_target.values().map(Round::len).sum();
     }
 }
