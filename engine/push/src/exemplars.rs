@@ -2,6 +2,7 @@
 //!
 //! The log stores exemplars only with samples, and Prometheus may end a request between the two.
 
+use crate::table::SeriesHash;
 use ahash::AHashMap;
 use ringscrape_wal::scrape::Exemplar;
 use std::collections::hash_map::Entry;
@@ -20,8 +21,7 @@ pub(crate) struct Attempt {
 
 #[derive(Debug, Default)]
 pub(crate) struct Waiting {
-    /// By the series' hash.
-    by_series: AHashMap<u128, OfSeries>,
+    by_series: AHashMap<SeriesHash, OfSeries>,
     bytes: usize,
     pub(crate) dropped: u64,
 }
@@ -47,7 +47,7 @@ impl Waiting {
         self.bytes == 0
     }
 
-    pub(crate) fn add(&mut self, series: u128, exemplar: Exemplar, attempt: Attempt) {
+    pub(crate) fn add(&mut self, series: SeriesHash, exemplar: Exemplar, attempt: Attempt) {
         self.forget_written(series, attempt);
         let own = self.by_series.get(&series).map_or(&[][..], |own| &own.all);
         if own.contains(&exemplar) {
@@ -62,7 +62,7 @@ impl Waiting {
     }
 
     /// Returns the exemplars for a series' sample, once in each attempt.
-    pub(crate) fn take(&mut self, series: u128, attempt: Attempt) -> Option<Vec<Exemplar>> {
+    pub(crate) fn take(&mut self, series: SeriesHash, attempt: Attempt) -> Option<Vec<Exemplar>> {
         self.forget_written(series, attempt);
         let own = self.by_series.get_mut(&series)?;
         own.touched_ms = attempt.at_ms;
@@ -70,7 +70,7 @@ impl Waiting {
         (before != Some(attempt.number)).then(|| own.all.clone())
     }
 
-    fn forget_written(&mut self, series: u128, attempt: Attempt) {
+    fn forget_written(&mut self, series: SeriesHash, attempt: Attempt) {
         if let Entry::Occupied(own) = self.by_series.entry(series)
             && (own.get().taken_by).is_some_and(|one| one.body_hash != attempt.body_hash)
         {
@@ -79,7 +79,8 @@ impl Waiting {
     }
 
     pub(crate) fn expire(&mut self, now_ms: i64) {
-        let is_old = |_: &u128, own: &mut OfSeries| now_ms.abs_diff(own.touched_ms) > WAIT_MS_MAX;
+        let is_old =
+            |_: &SeriesHash, own: &mut OfSeries| now_ms.abs_diff(own.touched_ms) > WAIT_MS_MAX;
         for (_, own) in self.by_series.extract_if(is_old) {
             self.bytes -= own.all.iter().map(bytes_of).sum::<usize>();
             self.dropped += own.taken_by.map_or(own.all.len() as u64, |_| 0);

@@ -7,7 +7,7 @@ use crate::hasher::Hasher;
 use crate::labels::{ExtraLabels, Labels};
 use crate::metadata::{Families, family_bytes, family_keys};
 use crate::records::{RECORD_BYTES, Records};
-use crate::table::{BLOCK_BYTES, Place, SERIES_BYTES, Table};
+use crate::table::{BLOCK_BYTES, Place, SERIES_BYTES, SeriesHash, Table};
 use crate::{Destination, Form, Part, Refusal};
 use ahash::{AHashMap, RandomState};
 use ringscrape_assignment::shard_of;
@@ -263,14 +263,14 @@ impl Reading<'_> {
     ) -> Result<Option<Place>, Refusal> {
         let table = &mut self.caches.table;
         if let Some(place) = table
-            .find(hash)
-            .filter(|at| table.entry(*at).0.spelling == spelling)
+            .find(hash.into())
+            .filter(|at| table.has_spelling(*at, spelling))
         {
             return Ok(Some(place));
         }
         let mut labels = Labels::read(encoded)?;
         labels.encode(&mut self.sorted);
-        let hash = self.caches.hasher.hash(&self.sorted) ^ self.salt;
+        let hash = SeriesHash::from(self.caches.hasher.hash(&self.sorted) ^ self.salt);
         if labels.set(self.extra_labels) {
             labels.encode(&mut self.sorted);
         }

@@ -51,12 +51,26 @@ impl Place {
     }
 }
 
+/// The hash of a series' tenant and sorted labels. With a random key, 96 bits do not collide.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
+#[repr(Rust, packed(4))]
+pub(crate) struct SeriesHash {
+    low: u64,
+    high: u32,
+}
+
+impl From<u128> for SeriesHash {
+    fn from(hash: u128) -> Self {
+        Self {
+            low: hash as u64,
+            high: (hash >> 64) as u32,
+        }
+    }
+}
+
 #[derive(Debug)]
 pub(crate) struct Entry {
-    /// The hash of the tenant and the sorted labels.
-    pub(crate) hash: u128,
-    /// The hash of tenant, labels and metadata as they came last.
-    pub(crate) spelling: u64,
+    pub(crate) hash: SeriesHash,
     /// The last request with a sample, and which of its source's records there has the latest.
     pub(crate) request: u32,
     pub(crate) record: u32,
@@ -77,6 +91,9 @@ pub(crate) struct Source {
 struct Cached {
     source: u32,
     entries: Vec<Entry>,
+    /// The *spellings*: the hashes of tenant, labels and metadata as they came last. Those that lack
+    /// at the end equal `SeriesHash::low`, as with sorted labels and no metadata.
+    spellings: Vec<u64>,
     /// `None` until the end of the request that has brought it.
     block: Option<Arc<Block>>,
     /// The families that its series may have, but which had not been pushed yet.
@@ -116,7 +133,7 @@ pub(crate) struct Table {
     debt: usize,
 }
 
-fn hash_at(blocks: &Slab<Cached>, packed: u32) -> u128 {
+fn hash_at(blocks: &Slab<Cached>, packed: u32) -> SeriesHash {
     let place = Place::unpacked(packed);
     blocks[place.block as usize].entries[place.index as usize].hash
 }
@@ -134,18 +151,20 @@ impl Table {
     #[inline]
     pub(crate) fn next(&self, previous: Place, spelling: u64) -> Option<Place> {
         let index = previous.index + 1;
-        let entry = self
-            .blocks
-            .get(previous.block as usize)?
-            .entries
-            .get(index as usize)?;
-        (entry.spelling == spelling).then_some(Place { index, ..previous })
+        let place = Place { index, ..previous };
+        self.has_spelling(place, spelling).then_some(place)
     }
 
-    pub(crate) fn find(&self, hash: u128) -> Option<Place> {
+    #[inline]
+    pub(crate) fn has_spelling(&self, place: Place, spelling: u64) -> bool {
+        let cached = self.blocks.get(place.block as usize);
+        cached.and_then(|cached| cached.spelling(place.index as usize)) == Some(spelling)
+    }
+
+    pub(crate) fn find(&self, hash: SeriesHash) -> Option<Place> {
         let is_it = |packed: &u32| hash_at(&self.blocks, *packed) == hash;
         self.places
-            .find(hash as u64, is_it)
+            .find(hash.low, is_it)
             .copied()
             .map(Place::unpacked)
     }
@@ -164,9 +183,8 @@ impl Table {
     /// Notes that a series has come in another spelling. Other metadata needs a new block.
     pub(crate) fn respell(&mut self, place: Place, spelling: u64, family: Option<Family>) {
         let cached = &mut self.blocks[place.block as usize];
-        let before =
-            std::mem::replace(&mut cached.entries[place.index as usize].spelling, spelling);
-        if let Some(family) = family.filter(|_| before != spelling) {
+        let has_changed = cached.set_spelling(place.index as usize, spelling);
+        if let Some(family) = family.filter(|_| has_changed) {
             cached.is_outdated |= !cached
                 .block
                 .iter()
@@ -178,7 +196,7 @@ impl Table {
     pub(crate) fn insert(
         &mut self,
         (source_hash, target): (u128, impl FnOnce() -> Arc<Target>),
-        (hash, spelling): (u128, u64),
+        (hash, spelling): (SeriesHash, u64),
         labels: &[u8],
         family: Option<Family>,
     ) -> Place {
@@ -221,15 +239,15 @@ impl Table {
         if open.entries.len() == BLOCK_SERIES_MAX || open.bytes.len() > BLOCK_BYTES_SOFT {
             source.open = None;
         }
-        self.blocks[open.number].entries.push(Entry {
+        let cached = &mut self.blocks[open.number];
+        cached.entries.push(Entry {
             hash,
-            spelling,
             request: self.request.wrapping_sub(1),
             record: 0,
         });
-        let rehash = |packed: &u32| hash_at(&self.blocks, *packed) as u64;
-        self.places
-            .insert_unique(hash as u64, place.packed(), rehash);
+        cached.set_spelling(place.index as usize, spelling);
+        let rehash = |packed: &u32| hash_at(&self.blocks, *packed).low;
+        self.places.insert_unique(hash.low, place.packed(), rehash);
         place
     }
 
@@ -259,6 +277,7 @@ impl Table {
             };
             cached.block = Some(Block::new(labels, open.families.into()));
             cached.entries.shrink_to_fit();
+            cached.spellings.shrink_to_fit();
             self.bytes += cached.measure();
             self.sources[cached.source as usize].open = None;
         }
@@ -306,7 +325,7 @@ impl Table {
         outdated.into_iter().for_each(|number| self.remove(number));
         if is_over {
             self.period = (now_ms, request);
-            let rehash = |packed: &u32| hash_at(&self.blocks, *packed) as u64;
+            let rehash = |packed: &u32| hash_at(&self.blocks, *packed).low;
             self.places.shrink_to(2 * self.places.len(), rehash);
         }
     }
@@ -335,7 +354,7 @@ impl Table {
             };
             let found = self
                 .places
-                .find_entry(entry.hash as u64, |own| *own == place.packed());
+                .find_entry(entry.hash.low, |own| *own == place.packed());
             found.expect("BUG: a series has no place").remove();
         }
         self.bytes -= cached.bytes;
@@ -349,6 +368,23 @@ impl Table {
 }
 
 impl Cached {
+    #[inline]
+    fn spelling(&self, index: usize) -> Option<u64> {
+        let usual = || Some(self.entries.get(index)?.hash.low);
+        self.spellings.get(index).copied().or_else(usual)
+    }
+
+    /// Returns whether the series had another one.
+    fn set_spelling(&mut self, index: usize, spelling: u64) -> bool {
+        if self.spelling(index) == Some(spelling) {
+            return false;
+        }
+        let lacking = self.entries[..=index].iter().skip(self.spellings.len());
+        self.spellings.extend(lacking.map(|entry| entry.hash.low));
+        self.spellings[index] = spelling;
+        true
+    }
+
     fn measure(&mut self) -> usize {
         let of_block = |own: &Arc<Block>| {
             own.labels.memory_bytes() + own.families.iter().map(family_bytes).sum::<usize>()
