@@ -269,6 +269,12 @@ impl Node {
         self.settle(now, out);
     }
 
+    /// Whether [`Node::join_round_over`] would make this node found a cluster.
+    #[doc(hidden)]
+    pub fn would_found(&self, now: Now) -> bool {
+        self.state.would_found(now)
+    }
+
     /// Reports that every join address has answered or failed.
     pub fn join_round_over(&mut self, now: Now, out: &mut Outbox) {
         self.state.join_round_over(now);

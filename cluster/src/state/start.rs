@@ -414,6 +414,11 @@ impl State {
         !is_founder && self.candidates(now).any(|(name, _)| is_new(name))
     }
 
+    /// Whether this node has met neither a cluster nor a node that takes precedence in founding one.
+    pub(crate) fn would_found(&self, now: Now) -> bool {
+        self.start.founder.is_none() && !self.is_lower_candidate(now)
+    }
+
     fn is_lower_candidate(&self, now: Now) -> bool {
         let mut candidates = self.candidates(now);
         candidates.any(|(name, _)| **name < *self.own.name)

@@ -101,6 +101,7 @@ impl Driver {
             rounds: 0,
             started_ms: clock::monotonic_ms(),
             has_tried: false,
+            is_about_to_found: false,
             found,
             next_join_ms: Some(0),
         };
@@ -135,6 +136,8 @@ struct GossipLoop {
     started_ms: u64,
     /// Whether the first attempt to contact all join addresses, including its retries, is over.
     has_tried: bool,
+    /// Whether the next attempt is the last one before this node founds a cluster.
+    is_about_to_found: bool,
     found: mpsc::Sender<Join>,
     /// When to next try to contact all join addresses, in monotonic ms; `None` if an attempt is
     /// running or none is planned.
@@ -372,7 +375,9 @@ impl GossipLoop {
             addresses.extend(listed.unwrap_or_default());
         }
         addresses.shuffle(&mut core.rng);
+        let known = addresses.len();
         match self.options.max_join_peers {
+            _ if std::mem::take(&mut self.is_about_to_found) => {}
             // Most of the listed nodes may be dead.
             _ if self.listing.is_some() && core.node.alive_count() == 0 => {}
             0 => {}
@@ -386,6 +391,7 @@ impl GossipLoop {
         debug!(round = self.rounds, peers = left, "trying to join");
         core.join = Some(JoinRound {
             number: self.rounds,
+            is_partial: addresses.len() < known,
             left,
             answered: 0,
             refusals: Vec::new(),
@@ -416,7 +422,6 @@ impl GossipLoop {
         let waited_ms = clock::monotonic_ms() - self.started_ms;
         let delay_ms = self.founding.delay_ms();
         if is_first && in_vain && waited_ms < delay_ms && core.node.alive_count() == 0 {
-            self.has_tried = false;
             if let Some(reason) = self.founding.reason_to_wait()
                 // A store usually answers a moment after the first attempt.
                 && (self.listing.is_none() || waited_ms >= STORE_PATIENCE_MS)
@@ -431,8 +436,14 @@ impl GossipLoop {
             }
             // Retry before starting a second cluster: a TCP connection may have broken, or a peer
             // may still be starting.
-            self.next_join_ms = Some(clock::monotonic_ms() + JOIN_PAUSE_MS);
-            self.shared.changed.notify_one();
+            self.repeat_first_round();
+            return Ok(());
+        }
+        // Of many nodes that start together, each meets only a few. Unless it asks the rest too,
+        // every node with the lowest name among those few founds a cluster.
+        if is_first && round.is_partial && core.node.would_found(now()) {
+            self.is_about_to_found = true;
+            self.repeat_first_round();
             return Ok(());
         }
         if round.answered == 0 && self.founding.knows_addresses() {
@@ -463,6 +474,12 @@ impl GossipLoop {
         self.next_join_ms = interval_ms.map(|ms| clock::monotonic_ms().saturating_add(ms));
         self.shared.changed.notify_one();
         Ok(())
+    }
+
+    fn repeat_first_round(&mut self) {
+        self.has_tried = false;
+        self.next_join_ms = Some(clock::monotonic_ms() + JOIN_PAUSE_MS);
+        self.shared.changed.notify_one();
     }
 
     fn leave(&mut self) -> Result<(), String> {

@@ -32,6 +32,8 @@ pub(super) struct Core {
 /// The progress of one attempt to contact all join addresses.
 pub(super) struct JoinRound {
     pub(super) number: u64,
+    /// Whether `--cluster.max-join-peers` has left out some addresses.
+    pub(super) is_partial: bool,
     pub(super) left: usize,
     pub(super) answered: usize,
     pub(super) refusals: Vec<String>,

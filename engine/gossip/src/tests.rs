@@ -182,6 +182,25 @@ async fn three_join_and_one_dies() {
 }
 
 #[tokio::test]
+async fn a_node_tries_all_join_addresses_before_it_founds_a_cluster() {
+    let mut a = Member::start(options("a", &[]));
+    converge(&mut [&mut a]).await;
+
+    // The listener holds its port on one address, so the others refuse connections to that port.
+    let listener = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
+    let port = listener.local_addr().unwrap().port();
+    let unused = (2..=200).map(|host| SocketAddr::from(([127, 0, 0, host], port)));
+    let join = Vec::from_iter(unused.chain([a.address()]));
+    let mut b = Member::start(ClusterOptions {
+        max_join_peers: 1,
+        ..options("b", &join)
+    });
+    converge(&mut [&mut a, &mut b]).await;
+    let is_founded = |event: &Event| matches!(event, Event::Founded(_));
+    assert!(!b.events.iter().any(is_founded), "{:?}", b.events);
+}
+
+#[tokio::test]
 async fn a_third_of_all_streams_may_break() {
     let drops = |name, join: &[SocketAddr]| {
         let drop_exchanges = 0.33;

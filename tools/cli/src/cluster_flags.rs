@@ -66,7 +66,8 @@ pub(crate) struct ClusterFlags {
     /// This heals a split cluster. With 0, the node joins only at startup.
     #[arg(long = "cluster.rejoin-interval", value_name = "DURATION", value_parser = duration_ms)]
     rejoin_interval_ms: Option<u64>,
-    /// Maximum number of join addresses to contact, chosen at random. 0 means all. Default: 5.
+    /// Maximum number of join addresses to contact, chosen at random. 0 means all. Default: 5. A
+    /// node that finds no cluster contacts all of them before it founds one.
     #[arg(long = "cluster.max-join-peers", value_name = "N")]
     max_join_peers: Option<usize>,
     /// Minimum number of nodes before scraping starts. 0 disables waiting. Default: 0.
