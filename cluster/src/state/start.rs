@@ -414,7 +414,7 @@ impl State {
         !is_founder && self.candidates(now).any(|(name, _)| is_new(name))
     }
 
-    /// Whether this node has met neither a cluster nor a node that takes precedence in founding one.
+    /// Whether this node has met neither a cluster nor a node that would found one first.
     pub(crate) fn would_found(&self, now: Now) -> bool {
         self.start.founder.is_none() && !self.is_lower_candidate(now)
     }

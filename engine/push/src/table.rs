@@ -91,8 +91,8 @@ pub(crate) struct Source {
 struct Cached {
     source: u32,
     entries: Vec<Entry>,
-    /// The *spellings*: the hashes of tenant, labels and metadata as they came last. Those that lack
-    /// at the end equal `SeriesHash::low`, as with sorted labels and no metadata.
+    /// The *spellings*: the hashes of tenant, labels and metadata as they came last. Those that
+    /// are missing at the end equal `SeriesHash::low`, as with sorted labels and no metadata.
     spellings: Vec<u64>,
     /// `None` until the end of the request that has brought it.
     block: Option<Arc<Block>>,
