@@ -19,14 +19,19 @@ fn long_page(bytes: u64) -> Page {
     Page::text(format!("x 1\n{}", "#\n".repeat(50_000))).with(Fault::Bomb(bytes))
 }
 
-/// Lets the process run for 3 ms in each 100, as a container's CPU limit would, until `is_done`.
+/// Keeps the process to 3 % of a core until `is_done`. As with a container's CPU limit, only the
+/// time that it has really run counts, so it gets no less on a busy host.
 fn starve(running: &mut Running, what: &str, is_done: impl Fn(&Running) -> bool) {
-    let deadline = Instant::now() + 4 * LIMIT;
+    let began = Instant::now();
+    let used_before = running.process.cpu_seconds();
     while !is_done(running) {
-        assert!(Instant::now() < deadline, "timed out until {what}");
-        running.process.signal(libc::SIGSTOP);
-        std::thread::sleep(Duration::from_millis(97));
-        running.process.signal(libc::SIGCONT);
+        assert!(began.elapsed() < 4 * LIMIT, "timed out until {what}");
+        let quota = 0.03 * began.elapsed().as_secs_f64();
+        if running.process.cpu_seconds() - used_before >= quota {
+            running.process.signal(libc::SIGSTOP);
+            std::thread::sleep(Duration::from_millis(97));
+            running.process.signal(libc::SIGCONT);
+        }
         std::thread::sleep(Duration::from_millis(3));
     }
 }

@@ -69,11 +69,13 @@ fn fresh_samples_overtake_the_backlog_which_still_arrives_after_a_kill() {
         return;
     };
     let backlog = served(&exporter);
-    running.wait_for_metric("ringscrape_remote_storage_fresh_first", &[], 2.0);
+    // A shard that happens to have few targets may catch up before it has measured its speed.
+    running.wait_for_metric("ringscrape_remote_storage_fresh_first", &[], 1.0);
     let overtakes = || {
         let before = served(&exporter);
-        wait::until_true("new scrapes arrive", LIMIT, || {
-            stored(&receiver).difference(&before).count() >= 2 * TARGETS as usize
+        wait::until_true("new scrapes of every target arrive", LIMIT, || {
+            let new = &stored(&receiver) - &before;
+            (0..TARGETS).all(|target| new.range((target, 0)..(target + 1, 0)).count() >= 2)
         });
         assert!(!backlog.is_subset(&stored(&receiver)));
     };
