@@ -212,6 +212,9 @@ fn simulate(seed: u64, has_overtaken: bool) -> Result<(), TestCaseError> {
         .map(|series| (series, vec![(i64::MAX, 0)]));
     world.receiver.stored.extend(newer);
     world.scrape_all(30, percent);
+    let has_bad_series = has_overtaken || !world.receiver.poisoned.is_empty();
+    // Each round of scrapes moves the clock by 10 s, and a search for bad series ends after 30 s.
+    let mut rounds_left = if has_bad_series { 2 } else { u32::MAX };
     let mut has_crashed = false;
     for _ in 0..40 {
         let saved = world.queue.cursor();
@@ -224,7 +227,10 @@ fn simulate(seed: u64, has_overtaken: bool) -> Result<(), TestCaseError> {
             }
             1 if !world.queue.is_holding() => world.queue.hold(1, &[0], world.log.end()),
             2..8 => world.queue.let_go(1),
-            8..12 => world.scrape_all(1, percent),
+            8..12 if rounds_left > 0 => {
+                world.scrape_all(1, percent);
+                rounds_left -= 1;
+            }
             _ => {}
         }
     }
@@ -234,7 +240,6 @@ fn simulate(seed: u64, has_overtaken: bool) -> Result<(), TestCaseError> {
         world.logged.remove(series);
         world.receiver.stored.remove(series);
     }
-    let has_bad_series = has_overtaken || !world.receiver.poisoned.is_empty();
     if has_bad_series && (has_crashed || faults_percent > 0) {
         // Scrapes that come twice can use up the credit that the search in their target needs.
         for (series, all) in world.logged.iter_mut().filter(|it| it.0[1].1 == "t0") {
