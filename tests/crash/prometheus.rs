@@ -12,8 +12,10 @@ use super::*;
 
 const KILLS: usize = 10;
 const TARGETS: u64 = 30;
-/// The maximum number of rejected requests per restart.
-const REFUSED_MAX: f64 = 100.0;
+/// The maximum number of rejected requests per restart. Each of the two shards may spend 64 saved
+/// divisions, of two requests each, on scrapes that come twice. Each of those costs a few more. An
+/// unlimited search would take 100 for each scrape.
+const REFUSED_MAX: f64 = 500.0;
 
 /// The number of write requests that Prometheus has rejected so far.
 fn refused_requests(receiver: &Prometheus) -> f64 {
