@@ -42,6 +42,7 @@ const RARE: &[u64] = &[
     86500682,  // A node resumes just before the next owner's first slot.
     86500650,  // New labels hold for a moment, and their only scrape is lost in a crash.
     102495372, // A late fence replaces a queue just after a tenant has sent its backlog.
+    56107687,  // A loan ends before the borrower's discovery has found the target.
 ];
 
 const RARE_SHAPED: &[u64] = &[

@@ -312,6 +312,8 @@ impl Custody {
                 && views.iter().any(|all| all[index] == Owner::Undecided);
             match unclaimed::decide((&self.me, &own[index]), loans[index], &of_peers, ages) {
                 Verdict::GiveBack => needless.push(scrape.target.key),
+                // The jobs have scraped it since, so the owner would count their slots as missed.
+                Verdict::GoesTo(_) if batch.borrowed.contains(&scrape.target.key) => {}
                 Verdict::GoesTo(owner) => by_owner.entry(owner).or_default().push(scrape),
                 Verdict::Exists => {
                     batch.confirmed_ms = now_ms;
