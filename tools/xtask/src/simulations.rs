@@ -9,8 +9,8 @@ use crate::bounded::{self, Ending};
 use crate::report::Report;
 use crate::{checked, run};
 
-/// The name and flags of each simulation described in `tests/simulator/README.md`.
-const RUNS: [(&str, &str); 9] = [
+/// The name and flags of each simulation of `tests/simulator/README.md` that uses all cores.
+const ON_ALL_CORES: [(&str, &str); 4] = [
     ("1,000 seeds of overlapping faults", "drill --seeds 1000"),
     (
         "1,000 seeds with aggregation",
@@ -18,6 +18,9 @@ const RUNS: [(&str, &str); 9] = [
     ),
     ("300 seeds with pushes", "drill --pushed --seeds 300"),
     ("100 seeds of long faults", "drill --long --seeds 100"),
+];
+/// Those that use one core, which leaves the others to `ON_ALL_CORES`.
+const ON_ONE_CORE: [(&str, &str); 5] = [
     ("a week", "drill --week"),
     // Each thread would take up to 6 GiB.
     ("200 nodes", "drill --nodes 200 --threads 1"),
@@ -79,13 +82,19 @@ pub(crate) fn run(root: &Path, report: &mut Report) {
         Ok(seed) => seed,
         Err(error) => return report.step("the seeds of the drills", &[error]),
     };
-    for (name, flags) in RUNS {
-        let flags = match flags.starts_with("drill") {
-            true => format!("{flags} --seed {seed}"),
-            false => flags.to_owned(),
-        };
-        report.timed(name, |report| report.step(name, &simulate(&flags)));
-    }
+    let in_turn = |runs: &[(&str, &str)], report: &mut Report| {
+        for (name, flags) in runs {
+            let flags = match flags.starts_with("drill") {
+                true => format!("{flags} --seed {seed}"),
+                false => flags.to_string(),
+            };
+            report.timed(name, |report| report.step(name, &simulate(&flags)));
+        }
+    };
+    report.side_by_side(
+        |report| in_turn(&ON_ALL_CORES, report),
+        |report| in_turn(&ON_ONE_CORE, report),
+    );
     let name = "small clusters, 100 faults each";
     report.timed(name, |report| {
         let breaches = SEEDS.map(|seed| {
