@@ -134,10 +134,11 @@ pub fn run(args: SaturateArgs) -> Result<ExitCode, Error> {
         return Err(Error::Invalid(text.into()));
     }
     let agents = setup::agents(&args.agents, &args.agent_versions, false)?;
+    // Once it is pinned, this thread would count one core.
+    let machine = Machine::here();
     let pin = format!("run on core {}", args.load_core);
     sys::pin_thread(args.load_core).map_err(Error::io(pin))?;
     let work_dir = WorkDir::new(args.dir.as_deref())?;
-    let machine = Machine::here();
     let mut all = Vec::new();
     for agent in &agents {
         let saturation = saturate(agent, &args, &work_dir.of(&agent.name))?;
