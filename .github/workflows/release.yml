@@ -29,7 +29,10 @@ jobs:
         run: grep --line-regexp --fixed-strings "version = \"${GITHUB_REF_NAME#v}\"" Cargo.toml
       - uses: mamba-org/setup-micromamba@v2
         with: {init-shell: none}
-      - run: apt-get update && apt-get install --yes --no-install-recommends gh prometheus qemu-user rpm skopeo
+      - run: rustup component add llvm-tools
+      - run: >-
+          apt-get update && apt-get install --yes --no-install-recommends gh qemu-user rpm skopeo
+          etcd-server prometheus prometheus-node-exporter victoria-metrics
       - run: cargo xtask dist "$IMAGE"
       - run: tools/xtask/try-dist
       - name: Upload

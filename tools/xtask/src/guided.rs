@@ -42,11 +42,28 @@ esac
 exec $GUIDED_CC "$@"
 "#;
 
-pub(crate) fn run(root: &Path, report: &mut Report) {
-    report.step("guided build", build_all(root).err().as_slice());
+/// The commands that build a program which runs on this host.
+pub(crate) struct Recipe {
+    /// Deletes what has been built of the workspace's crates.
+    pub(crate) clean: Command,
+    pub(crate) build: Command,
+    /// Where `build` leaves the program.
+    pub(crate) program: PathBuf,
 }
 
-fn build_all(root: &Path) -> Result<(), String> {
+pub(crate) fn run(root: &Path, report: &mut Report) {
+    let recipe = Recipe {
+        clean: run::cargo(root, &["clean", "--release", "--workspace"]),
+        build: run::cargo(root, &["build", "--release", "--locked"]),
+        program: run::target_dir(root).join("release/ringscrape"),
+    };
+    if let Some(program) = report.attempt("guided build", || train_and_build(root, recipe)) {
+        run::say(&program.display().to_string());
+    }
+}
+
+/// Returns the path of the optimised program.
+pub(crate) fn train_and_build(root: &Path, mut recipe: Recipe) -> Result<PathBuf, String> {
     let merger = profile_merger()?;
     let folder = run::target_dir(root).join("guided");
     let (raw, merged) = (folder.join("raw"), folder.join("merged.profdata"));
@@ -54,7 +71,7 @@ fn build_all(root: &Path) -> Result<(), String> {
     fs::create_dir_all(&folder).map_err(|error| about(&folder, &error))?;
 
     let flag = format!("-Cprofile-generate={}", raw.display());
-    let counting = build(root, &flag, &folder.join("counting"))?;
+    let counting = build(&mut recipe, &flag, &folder.join("counting"))?;
     write_containers(&folder.join("containers"))?;
     for load in LOADS {
         compare(&counting, load)?;
@@ -67,9 +84,7 @@ fn build_all(root: &Path) -> Result<(), String> {
             .arg(&raw),
     )?;
     let flag = format!("-Cprofile-use={}", merged.display());
-    let program = build(root, &flag, &folder.join("ringscrape"))?;
-    run::say(&program.display().to_string());
-    Ok(())
+    build(&mut recipe, &flag, &folder.join("ringscrape"))
 }
 
 /// Writes a recording like that of a kubelet's cAdvisor, which needs containers to run. No other
@@ -115,22 +130,18 @@ fn compare(program: &Path, load: &str) -> Result<(), String> {
 }
 
 /// Builds the program with one more flag for the workspace's crates, and copies it to `to`.
-fn build(root: &Path, flag: &str, to: &Path) -> Result<PathBuf, String> {
+fn build(recipe: &mut Recipe, flag: &str, to: &Path) -> Result<PathBuf, String> {
     // The wrapper's path goes into the names of symbols, so both builds must have the same one.
     let wrapper = script(to.with_file_name("rustc-wrapper"), RUSTC_WRAPPER)?;
     // Cargo does not see that the flag changes.
-    checked(&mut run::cargo(
-        root,
-        &["clean", "--release", "--workspace"],
-    ))?;
-    let mut cargo = run::cargo(root, &["build", "--release", "--locked"]);
+    checked(&mut recipe.clean)?;
+    let cargo = &mut recipe.build;
     cargo.env("CARGO_PROFILE_RELEASE_LTO", "thin");
     cargo.env("RUSTC_WORKSPACE_WRAPPER", &wrapper);
     cargo.env("CC", script(to.with_file_name("cc-wrapper"), CC_WRAPPER)?);
     cargo.env("GUIDED_CC", std::env::var_os("CC").unwrap_or("cc".into()));
     checked(cargo.env("GUIDED_FLAG", flag))?;
-    let built = run::target_dir(root).join("release/ringscrape");
-    fs::copy(built, to).map_err(|error| about(to, &error))?;
+    fs::copy(&recipe.program, to).map_err(|error| about(to, &error))?;
     Ok(to.to_owned())
 }
 

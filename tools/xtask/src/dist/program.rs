@@ -4,6 +4,7 @@ use std::fmt;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
+use crate::guided::{self, Recipe};
 use crate::run;
 
 /// That of RHEL 8 and Debian 10.
@@ -97,12 +98,29 @@ impl Program {
         })
     }
 
-    /// Builds a program that needs nothing but an old glibc.
+    /// Builds the fastest program that needs nothing but an old glibc.
     pub(super) fn for_release(root: &Path, architecture: Architecture) -> Result<Self, String> {
-        let (mut cargo, machine) = (run::script(root, "cross-cargo"), architecture.machine());
-        run::checked(cargo.args([machine, "build", "--release", "--features=vendored"]))?;
-        let path = format!("{machine}-unknown-linux-gnu/release/ringscrape");
-        let program = Self::read(&run::target_dir(root).join(path))?;
+        let machine = architecture.machine();
+        let cargo = |arguments: [&str; 3]| {
+            let mut command = run::script(root, "cross-cargo");
+            command.arg(machine).args(arguments);
+            command
+        };
+        let built = format!("{machine}-unknown-linux-gnu/release/ringscrape");
+        let mut recipe = Recipe {
+            clean: cargo(["clean", "--release", "--workspace"]),
+            build: cargo(["build", "--release", "--features=vendored"]),
+            program: run::target_dir(root).join(built),
+        };
+        let path = match architecture {
+            Architecture::Amd64 => guided::train_and_build(root, recipe)?,
+            // It would have to be trained in an emulator.
+            Architecture::Arm64 => {
+                run::checked(recipe.build.env("CARGO_PROFILE_RELEASE_LTO", "thin"))?;
+                recipe.program
+            }
+        };
+        let program = Self::read(&path)?;
         match program.is_portable() {
             true => Ok(program),
             false => Err(format!(
