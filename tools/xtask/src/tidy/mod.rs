@@ -3,6 +3,7 @@
 mod circles;
 mod layers;
 mod lines;
+mod links;
 mod pure;
 mod root;
 mod version;
@@ -36,6 +37,7 @@ pub(crate) fn run(root: &Path, report: &mut Report) {
     for file in &files {
         complaints.extend(lines::check(file));
     }
+    complaints.extend(links::check(&files, |path| root.join(path).exists()));
     complaints.extend(pure::check(&files));
     complaints.extend(circles::check(&files));
     complaints.extend(version::check(
