@@ -1,5 +1,6 @@
 //! Renders the table at the top of the README, from the loads `company` and `real`.
 
+use super::DETAILS;
 use super::record::{Agent, Load, Record};
 
 /// A row's title, its load, its figure and that figure's decimals.
@@ -32,7 +33,7 @@ pub(super) fn table(record: &Record) -> Option<String> {
     let load = |name: &str| record.loads.iter().find(|load| load.name == name);
     let titles: Vec<String> = load("company")?.agents.iter().map(Agent::title).collect();
     let mut out = format!(
-        "| [What it costs](#what-it-costs) | {} |\n|---|{}\n",
+        "| [What it costs]({DETAILS}) | {} |\n|---|{}\n",
         titles.join(" | "),
         "---:|".repeat(titles.len())
     );

@@ -1,4 +1,4 @@
-//! Generates and checks the README's headline and cost section from the records in `bench/records`.
+//! Generates and checks the README's headline and the detailed tables, from the benchmark records.
 
 mod chart;
 mod headline;
@@ -15,12 +15,14 @@ use crate::report::Report;
 
 const FOLDER: &str = "bench/records";
 const README: &str = "README.md";
+/// The page with the detailed tables. It is in `FOLDER`, so it links to records by their names.
+const DETAILS: &str = "bench/records/README.md";
 const BEGIN: &str = "<!-- cost: written by `cargo xtask cost` -->";
 const END: &str = "<!-- /cost -->";
 const HEADLINE_BEGIN: &str = "<!-- headline: written by `cargo xtask cost` -->";
 const HEADLINE_END: &str = "<!-- /headline -->";
 
-/// Writes the README's cost section and its SVG chart.
+/// Writes the README's headline, the detailed tables and their SVG chart.
 pub(crate) fn write(root: &Path, report: &mut Report) {
     let written = generate(root).and_then(|files| {
         if files.is_empty() {
@@ -48,47 +50,51 @@ pub(crate) fn stale(root: &Path) -> Vec<String> {
     }
 }
 
-/// Returns the path and new contents of the README and the chart, or nothing if there is no
+/// Returns the path and new contents of each page and of the chart, or nothing if there is no
 /// benchmark record.
 fn generate(root: &Path) -> Result<Vec<(String, String)>, String> {
     let records = records(root)?;
     let newest = |key: &str| records.iter().rfind(|(_, json)| !json[key].is_null());
-    let loads = |is_headline: bool| {
-        let fits = |json: &Value| (json["scenarios"][0]["scenario"] == "company") == is_headline;
-        (records.iter()).rfind(|(_, json)| !json["scenarios"].is_null() && fits(json))
+    let mut compared = Vec::from_iter(records.iter().rev());
+    compared.retain(|(_, json)| !json["scenarios"].is_null());
+    // The headline comes first. Each other load is taken from the newest record that has it.
+    compared.sort_by_key(|(_, json)| json["scenarios"][0]["scenario"] != "company");
+    let read = |(name, json): (&String, &Value)| {
+        record::read(json).ok_or_else(|| format!("{FOLDER}/{name}: fields are missing"))
     };
-    let read = |(path, json): (&String, &Value)| {
-        record::read(json).ok_or_else(|| format!("{path}: fields are missing"))
-    };
-    // The headline comes first. Other loads may have a record of their own.
-    let mut found = [loads(true), loads(false)].into_iter().flatten();
-    let Some((path, json)) = found.next() else {
+    let mut found = compared.into_iter();
+    let Some((name, json)) = found.next() else {
         return Ok(Vec::new());
     };
-    let mut record = read((path, json))?;
+    let mut record = read((name, json))?;
     let mut note = String::new();
-    if let Some(second) = found.next() {
-        let (mut more, known) = (read(second)?.loads, &record.loads);
-        more.retain(|load| known.iter().all(|other| other.name != load.name));
+    for (name, json) in found {
+        let mut more = read((name, json))?.loads;
+        more.retain(|load| record.loads.iter().all(|known| known.name != load.name));
         if !more.is_empty() {
-            note = format!("\nSome loads have [a record of their own]({}).", second.0);
+            let loads = Vec::from_iter(more.iter().map(|load| format!("`{}`", load.name)));
+            note += &format!("\n[Another record]({name}) has {}.", loads.join(", "));
         }
         record.loads.extend(more);
     }
-    let chart = Path::new(path).with_extension("svg").display().to_string();
+    let chart = Path::new(name).with_extension("svg").display().to_string();
     let saturation = newest("saturation").map(|(_, json)| &json["saturation"]);
-    let section = table::section(&record, path, &chart, saturation) + &note;
-    let mut text =
-        fs::read_to_string(root.join(README)).map_err(|error| format!("{README}: {error}"))?;
-    let headline = headline::table(&record).map(|table| (HEADLINE_BEGIN, HEADLINE_END, table));
-    for (begin, end, part) in headline.into_iter().chain([(BEGIN, END, section)]) {
-        text = between(&text, begin, end, &part)
-            .ok_or_else(|| format!("{README}: expected `{begin}` followed by `{end}`"))?;
+    let section = table::section(&record, name, &chart, saturation) + &note;
+    let page = |path: &str, begin: &str, end: &str, part: &str| {
+        let old =
+            fs::read_to_string(root.join(path)).map_err(|error| format!("{path}: {error}"))?;
+        between(&old, begin, end, part)
+            .map(|new| (path.to_owned(), new))
+            .ok_or_else(|| format!("{path}: expected `{begin}` followed by `{end}`"))
+    };
+    let mut files = vec![
+        page(DETAILS, BEGIN, END, &section)?,
+        (format!("{FOLDER}/{chart}"), chart::svg(&record)),
+    ];
+    if let Some(table) = headline::table(&record) {
+        files.push(page(README, HEADLINE_BEGIN, HEADLINE_END, &table)?);
     }
-    Ok(vec![
-        (README.to_owned(), text),
-        (chart, chart::svg(&record)),
-    ])
+    Ok(files)
 }
 
 /// Replaces the part of `text` between `begin` and `end` with `new`. `None` if a marker is missing.
@@ -103,21 +109,22 @@ fn between(text: &str, begin: &str, end: &str, new: &str) -> Option<String> {
     ))
 }
 
-/// Reads all benchmark records, keyed by path. File names begin with the date, so the newest is
+/// Reads all benchmark records, keyed by file name. Names begin with the date, so the newest is
 /// last.
 fn records(root: &Path) -> Result<BTreeMap<String, Value>, String> {
     let entries = fs::read_dir(root.join(FOLDER))
         .into_iter()
         .flatten()
         .flatten();
-    let paths = entries.map(|entry| format!("{FOLDER}/{}", entry.file_name().display()));
-    let read = |path: String| {
+    let names = entries.map(|entry| entry.file_name().display().to_string());
+    let read = |name: String| {
+        let path = format!("{FOLDER}/{name}");
         let bytes = fs::read(root.join(&path)).map_err(|error| format!("{path}: {error}"))?;
         let json = serde_json::from_slice(&bytes).map_err(|error| format!("{path}: {error}"))?;
-        Ok((path, json))
+        Ok((name, json))
     };
-    paths
-        .filter(|path| path.ends_with(".json"))
+    names
+        .filter(|name| name.ends_with(".json"))
         .map(read)
         .collect()
 }
@@ -165,14 +172,15 @@ mod tests {
         let root = std::env::temp_dir().join(format!("xtask-cost-{}", std::process::id()));
         let put = |path: &str, text: &str| fs::write(root.join(path), text).unwrap();
         fs::create_dir_all(root.join(FOLDER)).unwrap();
-        put(README, &format!("# x\n{BEGIN}\nold\n{END}\n"));
+        put(README, "# x\n");
+        put(DETAILS, &format!("# x\n{BEGIN}\nold\n{END}\n"));
         assert!(stale(&root).is_empty(), "no records, nothing to check");
         put("bench/records/2026-01-01-a.json", &fixture().to_string());
         assert_eq!(stale(&root).len(), 2);
         let mut report = Report::default();
         write(&root, &mut report);
         assert_eq!((report.failed(), stale(&root).len()), (0, 0));
-        // Adding a newer benchmark result makes two files out of date: the README, and the result's
+        // Adding a newer benchmark result makes two files out of date: the tables, and the result's
         // chart, which does not exist yet.
         put(
             "bench/records/2026-01-02-b.json",
@@ -183,16 +191,31 @@ mod tests {
         let real = fixture().to_string().replace("1000x1000", "company");
         put("bench/records/2026-01-01-real.json", &real);
         assert!(stale(&root)[0].contains(HEADLINE_BEGIN));
-        put(
-            README,
-            &[HEADLINE_BEGIN, HEADLINE_END, BEGIN, END].join("\n"),
-        );
+        put(README, &[HEADLINE_BEGIN, HEADLINE_END].join("\n"));
         write(&root, &mut report);
-        let text = fs::read_to_string(root.join(README)).unwrap();
-        for part in ["mixed fleet", "(company)", "| 1000x1000 |", "02-b.json"] {
-            assert!(text.contains(part), "{text}");
+        let readme = fs::read_to_string(root.join(README)).unwrap();
+        assert!(readme.contains("mixed fleet") && readme.contains(DETAILS));
+        assert!(!readme.contains("| busy |"), "{readme}");
+        let details = fs::read_to_string(root.join(DETAILS)).unwrap();
+        for part in [
+            "`company`",
+            "| 1000x1000 |",
+            "](2026-01-01-real.json)",
+            "](2026-01-01-real.svg)",
+            "](2026-01-02-b.json)",
+        ] {
+            assert!(details.contains(part), "{details}");
         }
-        assert_eq!(text.matches("| busy |").count(), 1);
+        assert!(root.join(FOLDER).join("2026-01-01-real.svg").exists());
+        // Both records have this load. It is shown once in each of the four tables.
+        assert_eq!(details.matches("| busy |").count(), 4);
+        // An older record adds only the loads that no newer one has.
+        assert!(!details.contains("01-a.json"), "{details}");
+        let older = fixture().to_string().replace("busy", "churn");
+        put("bench/records/2026-01-01-a.json", &older);
+        write(&root, &mut report);
+        let details = fs::read_to_string(root.join(DETAILS)).unwrap();
+        assert!(details.contains("01-a.json) has `churn`."), "{details}");
         put("bench/records/2026-01-02-b.json", "{");
         assert_eq!(stale(&root).len(), 1);
         fs::remove_dir_all(&root).unwrap();

@@ -1,4 +1,4 @@
-//! Parses the JSON from `ringscrape load compare --report` into the figures for the README.
+//! Parses the JSON from `ringscrape load compare --report` into the figures for the tables.
 
 use serde_json::Value;
 
@@ -34,8 +34,7 @@ pub(super) struct Agent {
     pub(super) resident_bytes_per_series: f64,
     pub(super) wire_bytes_per_sample: f64,
     pub(super) disk_bytes_per_sample: f64,
-    /// The CPU time of the write-ahead log per sample, in nanoseconds, or `None` if it was not
-    /// measured.
+    /// The CPU time of the WAL per sample, in nanoseconds, or `None` if it was not measured.
     pub(super) log_cpu_ns_per_sample: Option<f64>,
     pub(super) lag_ms: [f64; 2],
     pub(super) jitter_ms: [f64; 2],

@@ -1,42 +1,48 @@
-//! Renders a benchmark record as the Markdown of the README's cost section.
+//! Renders a benchmark record as the detailed tables of `bench/records/README.md`.
 
 use serde_json::Value;
 
-use super::record::{Agent, Record, thousands};
+use super::record::{Agent, Load, Record, thousands};
 
 /// Shown in place of the figures of an agent that delivered no samples.
 const FAILED: &str = "failed";
 
-/// The title of an optional row, shown only if the CPU time of the write-ahead log was measured for
-/// at least one agent.
-const LOG_CPU: &str = "CPU of the log, ns per sample";
+/// The title of an optional row, shown only if the CPU time of the WAL was measured for at least
+/// one agent.
+const LOG_CPU: &str = "CPU of the WAL, ns per sample";
 
 /// The title of a row that is shown only if the record has this figure.
 const OUTSIDE_SHARDS: &str = "… share of threads other than shards";
 
 type Row = (&'static str, fn(&Agent) -> String);
 
+const CPU: Row = ("CPU-seconds per million samples", |agent| {
+    format!("{:.2}", agent.cpu_seconds_per_million)
+});
+const MEMORY: Row = ("anonymous bytes per series", |agent| {
+    thousands(agent.anonymous_bytes_per_series)
+});
+const WIRE: Row = ("wire bytes per sample", |agent| {
+    format!("{:.1}", agent.wire_bytes_per_sample)
+});
+const DISK: Row = ("disk bytes per sample", |agent| {
+    format!("{:.1}", agent.disk_bytes_per_sample)
+});
+
+/// The rows of the first load's table.
 const ROWS: &[Row] = &[
     ("protocol", |a| a.protocol.clone()),
-    ("CPU-seconds per million samples", |a| {
-        format!("{:.2}", a.cpu_seconds_per_million)
-    }),
+    CPU,
     (OUTSIDE_SHARDS, |a| match a.outside_shards {
         Some(share) => format!("{:.1} %", share * 100.0),
         None => String::new(),
     }),
-    ("anonymous bytes per series", |a| {
-        thousands(a.anonymous_bytes_per_series)
-    }),
+    MEMORY,
     ("resident bytes per series", |a| {
         thousands(a.resident_bytes_per_series)
     }),
-    ("wire bytes per sample", |a| {
-        format!("{:.1}", a.wire_bytes_per_sample)
-    }),
-    ("disk bytes per sample", |a| {
-        format!("{:.1}", a.disk_bytes_per_sample)
-    }),
+    WIRE,
+    DISK,
     (LOG_CPU, |a| match a.log_cpu_ns_per_sample {
         Some(ns) => format!("{ns:.0}"),
         None => "not measured".to_owned(),
@@ -65,8 +71,8 @@ fn pair([one, two]: [f64; 2], digits: usize) -> String {
     format!("{one:.digits$} / {two:.digits$}")
 }
 
-/// Renders the cost section: the chart, a full table for the first load scenario, and a summary
-/// table for the other scenarios.
+/// Renders the chart, a full table for the first load, and one table for each main figure of the
+/// other loads. `path` and `chart` are relative to the page.
 pub(super) fn section(
     record: &Record,
     path: &str,
@@ -77,18 +83,18 @@ pub(super) fn section(
         return String::new();
     };
     let mut out = format!(
-        "{} ({}); all parts on one machine: {}. [The record]({path}) has every window, the \
-         versions and the command lines; [the method](bench/METHODOLOGY.md) says what is measured \
-         and what biases it.\n\n![CPU, memory and wire bytes by agent]({chart})\n\n",
-        first.text, first.name, record.machine
+        "`{}`: {}; on {}. [The record]({path}) has every window, the versions and the command \
+         lines.\n\n![CPU, memory and wire bytes by agent]({chart})\n\n",
+        first.name, first.text, record.machine
     );
     let agents = &first.agents;
     let row = |name: &str, cell: &dyn Fn(&Agent) -> String| {
         let cells: Vec<String> = agents.iter().map(cell).collect();
         format!("| {name} | {} |\n", cells.join(" | "))
     };
-    let head = row("", &Agent::title) + "|---|" + &"---:|".repeat(agents.len()) + "\n";
-    out += &head;
+    let head =
+        |title: &str| row(title, &Agent::title) + "|---|" + &"---:|".repeat(agents.len()) + "\n";
+    out += &head("");
     let has_log_cpu = agents.iter().any(|a| a.log_cpu_ns_per_sample.is_some());
     let is_shown = |row: &&Row| match row.0 {
         LOG_CPU => has_log_cpu,
@@ -113,13 +119,16 @@ pub(super) fn section(
         .iter()
         .partition(|load| load.name == "company-settings");
     out.extend(settings.iter().map(|load| of_settings(&load.agents)));
-    if !others.is_empty() {
-        out += "\nCPU-seconds per million samples / anonymous bytes per series / wire bytes per sample / \
-                disk bytes per sample, of other loads:\n\n";
-        out += &head;
+    if others.is_empty() {
+        return out;
     }
-    for load in others {
-        out += &row(&load.name, &|a| summary(&load.agents, &a.title()));
+    out += "\n### Other loads\n";
+    for (title, cell) in [CPU, MEMORY, WIRE, DISK] {
+        out += "\n";
+        out += &head(title);
+        for load in &others {
+            out += &row(&load.name, &|column| cell_of(load, column, cell));
+        }
     }
     out
 }
@@ -151,18 +160,13 @@ fn of_settings(runs: &[Agent]) -> String {
     out
 }
 
-fn summary(agents: &[Agent], title: &str) -> String {
-    match agents.iter().find(|agent| agent.title() == title) {
+/// The figure under `load` of the agent that has the same name and version as `column`.
+fn cell_of(load: &Load, column: &Agent, cell: fn(&Agent) -> String) -> String {
+    let title = column.title();
+    match load.agents.iter().find(|agent| agent.title() == title) {
         None => "not measured".to_owned(),
         Some(agent) if !agent.delivered => FAILED.to_owned(),
-        Some(agent) => {
-            let memory = thousands(agent.anonymous_bytes_per_series);
-            let (wire, disk) = (agent.wire_bytes_per_sample, agent.disk_bytes_per_sample);
-            format!(
-                "{:.2} / {memory} / {wire:.1} / {disk:.1}",
-                agent.cpu_seconds_per_million
-            )
-        }
+        Some(agent) => cell(agent),
     }
 }
 
@@ -209,7 +213,7 @@ mod tests {
         ]);
         let text = section(&record, "p.json", "c.svg", Some(&saturation));
         let rows: Vec<_> = text.lines().filter(|line| line.starts_with('|')).collect();
-        assert_eq!(rows.len(), ROWS.len() - 2 + 3 + 3);
+        assert_eq!(rows.len(), ROWS.len() - 2 + 3 + 4 * 3);
         let bars = record.loads[0].agents.len() + 2;
         assert!(
             rows.iter().all(|row| row.matches('|').count() == bars),
@@ -217,7 +221,7 @@ mod tests {
         );
         assert!(text.contains("| ≥ 1,000,000 | not measured |"), "{text}");
         assert!(
-            text.contains("| busy | ") && !text.contains(FAILED),
+            text.contains("| busy | 300 | 2,700 | 1,200 |") && !text.contains(FAILED),
             "{text}"
         );
         content["scenarios"][0]["agents"][1]["log_cpu_ns_per_sample"] = 412.4.into();
@@ -230,6 +234,6 @@ mod tests {
         );
         content["scenarios"][1]["agents"][2]["samples_per_second"] = 0.0.into();
         let record = record::read(&content).unwrap();
-        assert_eq!(section(&record, "", "", None).matches(FAILED).count(), 1);
+        assert_eq!(section(&record, "", "", None).matches(FAILED).count(), 4);
     }
 }
