@@ -41,7 +41,7 @@ pub struct Member {
 /// nodes that join it. When two clusters of similar size meet, the younger joins the older.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct Founder {
-    /// The founding time, in ms since the Unix epoch.
+    /// The bootstrap time, in ms since the Unix epoch.
     pub founded_ms: i64,
     /// A random number that tells clusters of the same age apart.
     pub id: u64,
@@ -88,14 +88,14 @@ pub struct Planned {
 
 /// The fields of a `Member` that affect which node owns a target, now or later.
 #[derive(Debug, PartialEq, Eq)]
-pub(crate) struct Effect<'a> {
+pub(crate) struct PlacementFields<'a> {
     incarnation: u64,
     zone: &'a str,
     now: &'a Stage,
     agreed: Option<&'a Stage>,
 }
 
-impl Effect<'_> {
+impl PlacementFields<'_> {
     /// Whether the node scrapes, either in its current state or after an agreed change.
     pub(crate) fn is_ever_active(&self) -> bool {
         self.now.is_active || self.agreed.is_some_and(|stage| stage.is_active)
@@ -149,12 +149,12 @@ impl HeavyTarget {
     /// The reserved job ID that marks the node's budget: the most samples per second that it
     /// accepts.
     pub const BUDGET: JobId = JobId(u64::MAX);
-    /// The `key` of a `BUDGET` entry whose node gives up the heaviest targets first. Releases up to
-    /// `66294411` write 0, and ignore it.
+    /// The `key` of a `BUDGET` entry whose node refuses the heaviest targets first when the budgets
+    /// are too small. Releases up to `66294411` write 0, and ignore the key.
     pub(crate) const SHEDS_HEAVIEST: u64 = 1;
-    /// The reserved job ID of an entry whose `key` is a hash of the settings that decide which
-    /// targets the node's jobs have. Releases up to `66294411` take it for a target without cost.
-    /// A `DesiredState` gives the hash as its last job.
+    /// The reserved job ID that marks the node's *layout*: the entry's `key` is a hash of the
+    /// settings that decide which targets the node's jobs have. Releases up to `66294411` treat the
+    /// entry as a target without cost. A `DesiredState` passes the hash as its last job.
     #[doc(hidden)]
     pub const LAYOUT: JobId = JobId(u64::MAX - 1);
 
@@ -201,15 +201,15 @@ impl HeavyTarget {
 impl Member {
     /// The node's latest settings for target placement, whether proposed, agreed or in force. Only
     /// a new proposal changes them. `None` if the node has never scraped nor proposed to.
-    pub(crate) fn aim(&self) -> Option<&Stage> {
+    pub(crate) fn latest_stage(&self) -> Option<&Stage> {
         let next = self.next.as_ref().map(|next| &next.stage);
         let is_idle = !self.now.is_active && self.now.weight == 0;
         next.or_else(|| (!is_idle).then_some(&self.now))
     }
 
-    pub(crate) fn effect(&self) -> Effect<'_> {
+    pub(crate) fn placement_fields(&self) -> PlacementFields<'_> {
         let agreed = self.next.as_ref().filter(|next| next.is_agreed);
-        Effect {
+        PlacementFields {
             incarnation: self.incarnation,
             zone: &self.zone,
             now: &self.now,

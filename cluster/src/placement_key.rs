@@ -10,7 +10,7 @@ pub use ringscrape_base::key::REPLICAS_MAX;
 
 /// The distance between a target's consecutive replicas on the ring. It is 2^64 divided by the
 /// golden ratio, which keeps any small number of replicas far apart.
-const STEP: u64 = 0x9e37_79b9_7f4a_7c15;
+const REPLICA_DISTANCE: u64 = 0x9e37_79b9_7f4a_7c15;
 
 /// Which zone a node or a target is in.
 #[derive(
@@ -73,7 +73,7 @@ impl PlacementKey {
     /// its replicas share.
     pub fn new(place: TargetKey, zone: ZoneId, replica: Replica) -> Self {
         Self {
-            key: place_of(place, replica.index),
+            key: replica_position(place, replica.index),
             zone,
             replica,
         }
@@ -87,7 +87,7 @@ impl PlacementKey {
     /// The target's base position on the ring, from which the positions of all its replicas are
     /// derived.
     pub fn place(&self) -> TargetKey {
-        let back = STEP.wrapping_mul(self.replica.index.into());
+        let back = REPLICA_DISTANCE.wrapping_mul(self.replica.index.into());
         TargetKey(self.key.0.wrapping_sub(back))
     }
 
@@ -109,8 +109,12 @@ impl PlacementKey {
 }
 
 /// The ring position of replica `index` of the target whose base position is `place`.
-pub(crate) fn place_of(place: TargetKey, index: u8) -> TargetKey {
-    TargetKey(place.0.wrapping_add(STEP.wrapping_mul(index.into())))
+pub(crate) fn replica_position(place: TargetKey, index: u8) -> TargetKey {
+    TargetKey(
+        place
+            .0
+            .wrapping_add(REPLICA_DISTANCE.wrapping_mul(index.into())),
+    )
 }
 
 #[cfg(test)]

@@ -17,7 +17,7 @@ pub const GRID_MS_MAX: u64 = 250;
 /// The base number of evenly spaced offsets within an interval at which scrapes can be scheduled.
 /// Fewer offsets save wake-ups and let samples compress better. More offsets give smaller bursts of
 /// requests.
-const GRID_PLACES: u64 = 64;
+const GRID_POINTS: u64 = 64;
 
 /// The number of grid points, the evenly spaced offsets within an interval at which scrapes can be
 /// scheduled. It is 64, doubled while the points are 250 ms or more apart, and reduced if they
@@ -26,11 +26,11 @@ const GRID_PLACES: u64 = 64;
 /// Except for the shortest intervals the number is even. So whatever the interval, the lowest bit
 /// of a target's key decides whether it gets an even or an odd grid point.
 pub const fn grid_places(interval_ms: u64) -> u64 {
-    if interval_ms < GRID_PLACES * GRID_MS_MIN {
+    if interval_ms < GRID_POINTS * GRID_MS_MIN {
         let places = interval_ms / GRID_MS_MIN;
         return if places == 0 { 1 } else { places };
     }
-    let mut places = GRID_PLACES;
+    let mut places = GRID_POINTS;
     while interval_ms / places >= GRID_MS_MAX {
         places *= 2;
     }
@@ -167,7 +167,8 @@ mod tests {
     }
 
     fn is_on_grid(slots: &Slots) -> bool {
-        let (interval, phase) = (u128::from(slots.interval_ms()), slots.phase_ms() as u128);
+        let interval = u128::from(slots.interval_ms());
+        let phase = slots.phase_ms() as u128;
         let places = u128::from(grid_places(slots.interval_ms()));
         let place = (phase * places).div_ceil(interval);
         place < places && place * interval / places == phase

@@ -38,7 +38,7 @@ pub struct JobRing {
     /// targets.
     pub others: u32,
     /// The hashes of other settings that give the same targets, and so are in force too.
-    alike: Vec<u64>,
+    equivalent_hashes: Vec<u64>,
     owners: Arc<Owners>,
     /// The job's index in `owners`.
     index: usize,
@@ -70,7 +70,7 @@ pub enum PlacedBy {
     /// hash ring.
     Cost,
     /// The target has no owner, because no member's budget (its limit in samples per second) has
-    /// room for it.
+    /// capacity for it.
     Budget,
     /// The replica has no owner, because the job has fewer members than replicas.
     Spare,
@@ -90,11 +90,11 @@ impl JobRing {
     /// Whether members with these settings scrape the job.
     #[doc(hidden)]
     pub fn is_in_force(&self, config_hash: u64) -> bool {
-        self.config_hash == config_hash || self.alike.contains(&config_hash)
+        self.config_hash == config_hash || self.equivalent_hashes.contains(&config_hash)
     }
 
     /// The owner of a target that has no zone, as an index into [`View::members`]. `None` if no
-    /// member with the job has both a non-zero weight and room for the target.
+    /// member with the job has both a non-zero weight and capacity for the target.
     pub fn owner_index(&self, key: TargetKey) -> Option<u32> {
         self.owner_of(&PlacementKey::plain(key))
     }
@@ -104,24 +104,29 @@ impl JobRing {
         self.find(placement).filter(|owner| *owner != NOBODY)
     }
 
-    /// The index of a target's owner, or [`NOBODY`] if no candidate has room for the target.
+    /// The index of a target's owner, or [`NOBODY`] if no candidate has capacity for the target.
     #[inline(always)]
     fn find(&self, placement: &PlacementKey) -> Option<u32> {
         match self.former_of(placement) {
-            None => self.find_anew(placement),
-            Some(former) => self.find_after(former, placement),
+            None => self.find_normal(placement),
+            Some(former) => self.find_after_crash(former, placement),
         }
     }
 
     /// The index of a target's owner in the time between a crash and the rebalancing of targets.
     /// Survivors keep the targets that they have in `former`.
-    fn find_after(&self, former: &OwnersBeforeCrash, placement: &PlacementKey) -> Option<u32> {
+    fn find_after_crash(
+        &self,
+        former: &OwnersBeforeCrash,
+        placement: &PlacementKey,
+    ) -> Option<u32> {
         let owner = former
             .owner(placement)
             .or_else(|| former.next_owner(placement));
         owner.or_else(|| {
-            let next = |placement: &PlacementKey, taken: &[u32]| self.find_beside(placement, taken);
-            in_turn(placement, |one| former.owner(one), next)
+            let next =
+                |placement: &PlacementKey, taken: &[u32]| self.find_excluding(placement, taken);
+            assign_replicas_in_order(placement, |key| former.owner(key), next)
         })
     }
 
@@ -143,15 +148,17 @@ impl JobRing {
     }
 
     /// An owner that is not among `taken`, the owners of the other replicas.
-    fn find_beside(&self, placement: &PlacementKey, taken: &[u32]) -> Option<u32> {
-        match self.find_anew(placement) {
+    fn find_excluding(&self, placement: &PlacementKey, taken: &[u32]) -> Option<u32> {
+        match self.find_normal(placement) {
             Some(owner) if taken.contains(&owner) => {
                 // The normal owner is taken by another replica, which stayed there after a crash.
                 // The member that normal placement would give to that other replica therefore has
-                // room.
-                let mut rooms = placement.siblings().filter_map(|one| self.find_anew(&one));
+                // capacity.
+                let mut capacities = placement
+                    .siblings()
+                    .filter_map(|key| self.find_normal(&key));
                 let is_free = |owner: &u32| *owner != NOBODY && !taken.contains(owner);
-                let free = rooms.find(is_free);
+                let free = capacities.find(is_free);
                 free.or_else(|| self.group().owner(placement, taken))
             }
             owner => owner,
@@ -160,7 +167,7 @@ impl JobRing {
 
     /// The owner by normal placement, ignoring who had the target before a crash.
     #[inline(always)] // Asked for each target after each change of the cluster.
-    fn find_anew(&self, placement: &PlacementKey) -> Option<u32> {
+    fn find_normal(&self, placement: &PlacementKey) -> Option<u32> {
         let owners = self.owners.of_job(self.index);
         if let Some(owner) = owners.heavy.get(&placement.key.0) {
             return Some(*owner);
@@ -179,7 +186,7 @@ impl JobRing {
         }
         let of_cost = |placement: &PlacementKey| self.heavy().get(&placement.key.0).copied();
         let next = |placement: &PlacementKey, taken: &[u32]| self.group().owner(placement, taken);
-        in_turn(placement, of_cost, next)
+        assign_replicas_in_order(placement, of_cost, next)
     }
 
     /// A target's owner, with the rule that chose it and whether it is in the target's zone.
@@ -195,7 +202,7 @@ impl JobRing {
             PlacedBy::Budget
         } else if self.is_heavy(placement.key) {
             PlacedBy::Cost
-        } else if self.group().is_level() {
+        } else if self.group().is_balanced_by_cost() {
             PlacedBy::Level
         } else {
             PlacedBy::Ring
@@ -205,7 +212,7 @@ impl JobRing {
         Place { owner, by, zone }
     }
 
-    /// Whether a target has no owner because none of the job's members has room for it.
+    /// Whether a target has no owner because none of the job's members has capacity for it.
     pub fn is_refused(&self, placement: &PlacementKey) -> bool {
         !self.is_spare(placement) && self.find(placement) == Some(NOBODY)
     }
@@ -225,12 +232,12 @@ impl JobRing {
 /// Chooses the owner of a target's replica for which the callback `placed` returns no owner. All
 /// replicas without an owner are assigned in index order, with the callback `next` picking a member
 /// that has no other replica yet.
-pub(crate) fn in_turn(
+pub(crate) fn assign_replicas_in_order(
     placement: &PlacementKey,
     placed: impl Fn(&PlacementKey) -> Option<u32>,
     next: impl Fn(&PlacementKey, &[u32]) -> Option<u32>,
 ) -> Option<u32> {
-    // A replica for which no member has room occupies no member.
+    // A replica for which no member has capacity occupies no member.
     let somebody = |owner: &u32| *owner != NOBODY;
     let of_siblings = placement.siblings().filter_map(|sibling| placed(&sibling));
     let mut taken: Vec<u32> = of_siblings.filter(somebody).collect();
@@ -262,7 +269,10 @@ impl View {
     pub fn after_deaths(anew: Arc<Self>, former: Arc<Self>) -> Self {
         Self {
             members: anew.members.clone(),
-            interim: Some(CrashInterim { anew, former }),
+            interim: Some(CrashInterim {
+                survivors: anew,
+                former,
+            }),
             jobs: OnceLock::new(),
         }
     }
@@ -278,7 +288,7 @@ impl View {
     pub fn fresh(&self) -> Self {
         match &self.interim {
             None => Self::new(self.members.clone()),
-            Some(of) => Self::after_deaths(of.anew.fresh().into(), of.former.fresh().into()),
+            Some(of) => Self::after_deaths(of.survivors.fresh().into(), of.former.fresh().into()),
         }
     }
 
@@ -291,7 +301,10 @@ impl View {
 
     /// Whether any member has a budget: a limit on the samples per second that it accepts.
     pub fn has_budgets(&self) -> bool {
-        let mut heavy = self.members.iter().flat_map(|one| one.stage.heavy.iter());
+        let mut heavy = self
+            .members
+            .iter()
+            .flat_map(|active| active.stage.heavy.iter());
         heavy.any(|target| target.job == HeavyTarget::BUDGET)
     }
 
@@ -306,12 +319,13 @@ impl View {
     }
 
     /// The owner of a target without zone or replicas. `None` if no active member has both the job
-    /// and room for the target.
+    /// and capacity for the target.
     pub fn owner(&self, job: JobId, key: TargetKey) -> Option<&str> {
         self.owner_of(job, &PlacementKey::plain(key))
     }
 
-    /// The owner of a target. `None` if no active member has both the job and room for the target.
+    /// The owner of a target. `None` if no active member has both the job and capacity for the
+    /// target.
     pub fn owner_of(&self, job: JobId, placement: &PlacementKey) -> Option<&str> {
         let index = self.jobs().get(&job)?.owner_of(placement)?;
         Some(&self.members[index as usize].name)
@@ -335,23 +349,26 @@ pub(crate) fn jobs_of(
 ) -> HashMap<JobId, JobRing> {
     // Each member's job list is sorted by job, so all lists can be walked together as in a merge
     // sort.
-    let mut lists: Vec<&[JobVersion]> = members.iter().map(|one| &*one.stage.jobs).collect();
+    let mut lists: Vec<&[JobVersion]> = members.iter().map(|active| &*active.stage.jobs).collect();
     // Most jobs are scraped by the same members, and share one ring.
     let mut groups = HashMap::<Vec<u32>, usize>::new();
     let mut all_groups = Vec::new();
     let mut agreed = Vec::new();
-    // A member without a layout is of an earlier release, and all must find the owners as it does.
-    let layout = |one: &Active| {
+    // Use the layouts (see `HeavyTarget::LAYOUT`) only if every member has one. A member without
+    // one runs an earlier release, and all members must compute the same owners as it does.
+    let layout = |active: &Active| {
         Some(
-            one.stage
+            active
+                .stage
                 .heavy
                 .iter()
-                .find(|it| it.job == HeavyTarget::LAYOUT)?
+                .find(|target| target.job == HeavyTarget::LAYOUT)?
                 .key,
         )
     };
     let layouts: Option<Vec<u64>> = members.iter().map(layout).collect();
-    let (mut votes, mut indexes) = (Vec::new(), Vec::new());
+    let mut votes = Vec::new();
+    let mut indexes = Vec::new();
     while let Some(job) = lists
         .iter()
         .filter_map(|list| Some(list.first()?.job))
@@ -365,17 +382,19 @@ pub(crate) fn jobs_of(
                 *list = rest;
             }
         }
-        let Some((config_hash, most)) = elected(&mut votes, kept(job)) else {
+        let Some((config_hash, most)) = elect_settings(&mut votes, kept(job)) else {
             continue;
         };
-        let alike = (layouts.as_ref()).map_or_else(Vec::new, |all| alike(&votes, most, all));
+        let alike = layouts
+            .as_ref()
+            .map_or_else(Vec::new, |all| equivalent_hashes(&votes, most, all));
         let is_in_force = |hash| hash == config_hash || alike.contains(&hash);
         indexes.clear();
         indexes.extend(
             votes
                 .iter()
-                .filter(|it| is_in_force(it.0.config_hash))
-                .map(|it| it.1),
+                .filter(|vote| is_in_force(vote.0.config_hash))
+                .map(|vote| vote.1),
         );
         indexes.sort_unstable();
         let others = (votes.len() - indexes.len()) as u32;
@@ -391,11 +410,11 @@ pub(crate) fn jobs_of(
     }
     let jobs = agreed.iter().map(|(job, _, _, group)| (*job, *group));
     let owners = Arc::new(Owners::new(members, all_groups, jobs.collect()));
-    let job_ring = |(index, (job, (config_hash, alike), others, _))| {
+    let job_ring = |(index, (job, (config_hash, equivalent_hashes), others, _))| {
         let of_job = JobRing {
             config_hash,
             others,
-            alike,
+            equivalent_hashes,
             owners: owners.clone(),
             index,
             former: None,
@@ -405,23 +424,27 @@ pub(crate) fn jobs_of(
     agreed.into_iter().enumerate().map(job_ring).collect()
 }
 
-/// The settings hashes outside the range `most` of those members whose layout occurs within it.
-fn alike(votes: &[(JobVersion, u32)], most: Range<usize>, layouts: &[u64]) -> Vec<u64> {
+/// The settings hashes that lost the election but give the same targets as the winner, because
+/// their members have the same layout as a member of the winning range `most` of `votes`.
+fn equivalent_hashes(votes: &[(JobVersion, u32)], most: Range<usize>, layouts: &[u64]) -> Vec<u64> {
     let layout = |vote: &(JobVersion, u32)| layouts[vote.1 as usize];
     let others = votes[..most.start].iter().chain(&votes[most.end..]);
-    let alike = others.filter(|one| {
+    let equivalent_hashes = others.filter(|vote| {
         votes[most.clone()]
             .iter()
-            .any(|it| layout(it) == layout(one))
+            .any(|winner| layout(winner) == layout(vote))
     });
-    let mut hashes = Vec::from_iter(alike.map(|(version, _)| version.config_hash));
+    let mut hashes = Vec::from_iter(equivalent_hashes.map(|(version, _)| version.config_hash));
     hashes.dedup();
     hashes
 }
 
 /// Sorts `votes` stably by settings hash, and returns the hash that most members have and its range
 /// in `votes`. The hash `kept` wins as long as any member has it.
-fn elected(votes: &mut [(JobVersion, u32)], kept: Option<u64>) -> Option<(u64, Range<usize>)> {
+fn elect_settings(
+    votes: &mut [(JobVersion, u32)],
+    kept: Option<u64>,
+) -> Option<(u64, Range<usize>)> {
     votes.sort_by_key(|(version, _)| version.config_hash);
     let mut end = 0;
     let each = votes.chunk_by(|(a, _), (b, _)| a.config_hash == b.config_hash);

@@ -2,7 +2,7 @@
 openapi: 3.1.0
 info:
   title: ringscrape
-  version: 0.2.1
+  version: 0.3.0
   description: 'Answers may get more fields. Routes of Prometheus for queries, rules and OTLP answer with an error that says why an agent does not serve them.'
 servers: [{url: ../..}]
 security: [{}, {user: []}, {token: []}]

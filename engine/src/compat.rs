@@ -5,6 +5,7 @@
 //! When a released item is renamed, add its deprecated alias to the module in which it was
 //! released.
 
+pub(crate) mod command_lines;
 pub(crate) mod running;
 mod samples;
 mod serving;
@@ -17,7 +18,7 @@ pub use targets::{client, config, discovery, labels, relabel, target};
 // These are not promised, but the command line of a release needs them to compile.
 #[doc(hidden)]
 pub use {
-    crate::run::set_memory_limit, crate::send_log::send_log,
+    crate::run::set_memory_limit, command_lines::send_log,
     ringscrape_api::cluster::fitness::FitnessView, ringscrape_kubernetes::read_monitors_once,
     ringscrape_shard::internal::trial_scrape as scrape_once, running::run_or_join_ring,
 };

@@ -36,8 +36,8 @@ fn hash(file: &Path, features: Features) -> Option<u64> {
     hash.update(&bytes);
     let text = text::decode(&bytes).ok()?;
     if let Ok(config) = Config::parse_with(file, &text, features, &environment_variable) {
-        for endpoint in &config.remote_write {
-            endpoint.shaping().hash(&mut hash);
+        for endpoint in &config.endpoints() {
+            endpoint.shaping.as_ref().hash(&mut hash);
         }
         let patterns = config.scrape_config_files.iter();
         for path in patterns.flat_map(|pattern| files_matching(pattern)) {

@@ -1,14 +1,15 @@
 //! Imports scrapes from another source: sends them to one endpoint until all are acknowledged.
 //!
-//! It uses the ordinary remote-write queue but no write-ahead log, since the caller still has the
+//! It uses the ordinary remote-write queue but no WAL, since the caller still has the
 //! data.
 
 use crate::task;
-use ringscrape_config::Endpoint;
-use ringscrape_remote_write::internal::Outgoing;
+use ringscrape_config::{Endpoint, EndpointConfig};
+use ringscrape_remote_write::internal::OutgoingRequest;
+use ringscrape_remote_write::internal::QueueSettings;
 use ringscrape_remote_write::post::{PostError, Poster, PosterReply};
 use ringscrape_remote_write::source::{LogSource, Next};
-use ringscrape_remote_write::{Notice, Now, QueueOptions, QueueStats, ShardQueue};
+use ringscrape_remote_write::{Notice, Now, QueueStats, ShardQueue};
 use ringscrape_runtime::clock;
 use ringscrape_wal::error::ReadError;
 use ringscrape_wal::scrape::{Position, Scrape};
@@ -20,10 +21,10 @@ use tokio::sync::mpsc;
 /// Capacity of the channel to the task that posts requests.
 const REQUESTS_WAITING_MAX: usize = 16;
 /// The longest time between two progress reports.
-const WATCH_INTERVAL: Duration = Duration::from_millis(200);
+const PROGRESS_INTERVAL: Duration = Duration::from_millis(200);
 /// Rate limit for the requests that split a rejected batch to find the bad series.
 const ISOLATION_REQUESTS_PER_S: f64 = 100.0;
-/// Imported scrapes get made-up log positions. This many scrapes share one segment number.
+/// Imported scrapes get made-up WAL positions. This many scrapes share one segment number.
 const SCRAPES_PER_SEGMENT: u64 = 1 << 20;
 
 /// Why an import did not finish.
@@ -67,23 +68,24 @@ pub fn send(endpoint: &Arc<Endpoint>, supply: &mut dyn Supply) -> Result<QueueSt
         .enable_all()
         .build()
         .map_err(ImportError::Start)?;
-    task::block_on(&runtime, send_all(endpoint, supply))
+    let endpoint = Arc::new(EndpointConfig::from(&**endpoint));
+    task::block_on(&runtime, send_all(&endpoint, supply))
 }
 
 async fn send_all(
-    endpoint: &Arc<Endpoint>,
+    endpoint: &Arc<EndpointConfig>,
     supply: &mut dyn Supply,
 ) -> Result<QueueStats, ImportError> {
-    let poster = Poster::new(endpoint, env!("CARGO_PKG_VERSION"))?;
+    let poster = Poster::for_endpoint(endpoint, env!("CARGO_PKG_VERSION"))?;
     let (requests, received) = mpsc::channel(REQUESTS_WAITING_MAX);
-    let (answers, mut answered) = mpsc::unbounded_channel();
-    let network = task::spawn(poster.share(vec![answers]).for_shard(0, received).run());
+    let (responses, mut response) = mpsc::unbounded_channel();
+    let network = task::spawn(poster.share(vec![responses]).for_shard(0, received).run());
     // A position after every possible scrape.
     let everything = Position {
         segment: u64::MAX / 2,
         offset: 0,
     };
-    let options = QueueOptions {
+    let options = QueueSettings {
         endpoint: endpoint.clone(),
         low_water: Position::default(),
         // Mark all scrapes as possibly sent before, so that the receiver's rejections of duplicates
@@ -92,7 +94,7 @@ async fn send_all(
         run_start: everything,
         isolation_requests_per_s: ISOLATION_REQUESTS_PER_S,
     };
-    let mut queue = ShardQueue::new(options, now());
+    let mut queue = ShardQueue::open(options, now());
     let mut flushing = false;
     let mut source = Source::new(supply);
     let mut allowance = 1;
@@ -105,9 +107,9 @@ async fn send_all(
             return Err(error.into());
         }
         for request in polled_requests.drain(..) {
-            let request = Outgoing {
+            let request = OutgoingRequest {
                 tenant: None,
-                fails_alone: false,
+                is_isolated_failure: false,
                 request,
             };
             requests
@@ -128,14 +130,14 @@ async fn send_all(
             tokio::task::yield_now().await;
         } else {
             let _ = tokio::time::timeout(wait(polled.wake_at_ms), async {
-                if let Some(message) = answered.recv().await {
-                    take(&mut queue, &mut allowance, message);
+                if let Some(message) = response.recv().await {
+                    handle_reply(&mut queue, &mut allowance, message);
                 }
             })
             .await;
         }
-        while let Ok(message) = answered.try_recv() {
-            take(&mut queue, &mut allowance, message);
+        while let Ok(message) = response.try_recv() {
+            handle_reply(&mut queue, &mut allowance, message);
         }
     }
     drop(requests);
@@ -145,7 +147,7 @@ async fn send_all(
     Ok(stats)
 }
 
-fn take(queue: &mut ShardQueue, allowance: &mut u32, message: PosterReply) {
+fn handle_reply(queue: &mut ShardQueue, allowance: &mut u32, message: PosterReply) {
     match message {
         PosterReply::Ended {
             id,
@@ -159,8 +161,8 @@ fn take(queue: &mut ShardQueue, allowance: &mut u32, message: PosterReply) {
 fn wait(wake_at_ms: Option<u64>) -> Duration {
     let until = wake_at_ms.map(|at| at.saturating_sub(clock::monotonic_ms()).max(1));
     until
-        .map_or(WATCH_INTERVAL, Duration::from_millis)
-        .min(WATCH_INTERVAL)
+        .map_or(PROGRESS_INTERVAL, Duration::from_millis)
+        .min(PROGRESS_INTERVAL)
 }
 
 fn now() -> Now {
@@ -170,12 +172,12 @@ fn now() -> Now {
     }
 }
 
-/// Presents the supplied scrapes as a log.
+/// Presents the supplied scrapes as a WAL.
 struct Source<'a> {
     supply: &'a mut dyn Supply,
-    taken: u64,
+    scrape_count: u64,
     current: Option<Entry>,
-    ended: bool,
+    has_ended: bool,
     error: Option<ReadError>,
 }
 
@@ -183,9 +185,9 @@ impl<'a> Source<'a> {
     fn new(supply: &'a mut dyn Supply) -> Self {
         Self {
             supply,
-            taken: 0,
+            scrape_count: 0,
             current: None,
-            ended: false,
+            has_ended: false,
             error: None,
         }
     }
@@ -205,13 +207,13 @@ impl LogSource for Source<'_> {
         {
             return Next::Record(entry.clone());
         }
-        if self.ended {
+        if self.has_ended {
             return Next::End;
         }
         match self.supply.next_scrape() {
             Ok(Some(scrape)) => {
-                let position = position(self.taken);
-                self.taken += 1;
+                let position = position(self.scrape_count);
+                self.scrape_count += 1;
                 let entry = Entry {
                     position,
                     end: Position {
@@ -224,7 +226,7 @@ impl LogSource for Source<'_> {
                 Next::Record(entry)
             }
             Ok(None) => {
-                self.ended = true;
+                self.has_ended = true;
                 Next::End
             }
             Err(error) => {

@@ -54,7 +54,7 @@ mod follow;
 mod options;
 mod ring;
 mod run;
-mod send_log;
+mod send_wal;
 mod storage;
 
 pub mod import;
@@ -77,9 +77,11 @@ pub use storage::{Storage, StorageError};
 /// What only the `ringscrape` program uses.
 #[doc(hidden)]
 pub mod internal {
+    pub use crate::compat::command_lines::{Options, Tuning, run, run_tuned, send_log};
     pub use crate::discovery_kinds::register_kinds;
-    pub use crate::options::{Options, Tuning};
-    pub use crate::run::{run, run_tuned, set_memory_limit};
-    pub use crate::send_log::send_log;
+    pub use crate::options::EngineOptions;
+    pub use crate::run::{run_engine, set_memory_limit};
+    pub use crate::send_wal::send_wal;
     pub use crate::storage::own_folder;
+    pub use ringscrape_metrics::registry;
 }

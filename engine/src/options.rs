@@ -7,11 +7,12 @@ use ringscrape_config::{Config, ConfigError, Features};
 use ringscrape_shard::executor::Io;
 use ringscrape_shard::internal::ShardIndex;
 use ringscrape_shard::log::SyncPolicy;
+use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::sync::Arc;
 
-/// File descriptors reserved for the API, remote write, discovery and the log.
+/// File descriptors reserved for the API, remote write, discovery and the WAL.
 const FILES_RESERVED: u64 = 192;
 
 /// How many of `limit` file descriptors are left for the shards.
@@ -21,16 +22,17 @@ pub(crate) fn files_for_shards(limit: u64) -> u64 {
 
 /// The options of `ringscrape run`.
 #[derive(Debug)]
-pub struct Options {
+#[non_exhaustive]
+pub struct EngineOptions {
     /// Configuration file.
     pub config_file: PathBuf,
-    /// The directory of the write-ahead log.
+    /// The directory of the WAL.
     pub storage_path: PathBuf,
-    /// Cap on the log's bytes; 0 = none.
+    /// Cap on the WAL's bytes; 0 = none.
     pub retention_bytes_max: u64,
     /// Cap on the age of unsent samples; 0 = none.
     pub retention_age_ms_max: u64,
-    /// When the log is synced.
+    /// When the WAL is synced.
     pub sync: SyncPolicy,
     /// Where the API listens; never empty. Other nodes are told the first address.
     pub listen_addresses: Vec<SocketAddr>,
@@ -40,7 +42,7 @@ pub struct Options {
     pub web_config_file: Option<PathBuf>,
     /// Whether `/-/reload` is served.
     pub lifecycle: bool,
-    /// Whether it is served even without `lifecycle`, and also for GET.
+    /// Whether `/-/reload` is served even without `lifecycle`, and also for GET.
     pub reloads: bool,
     /// Whether the API shows targets' responses.
     pub shows_bodies: bool,
@@ -76,24 +78,59 @@ pub struct Options {
     /// are down.
     pub stops_early: bool,
     /// Command-line values by flag name, for the `/flags` page.
-    pub flags: std::collections::BTreeMap<String, String>,
-}
-
-/// Further options. A released command line names every field of [`Options`], so new ones go here.
-#[derive(Debug, Default)]
-#[non_exhaustive]
-pub struct Tuning {
+    pub flags: BTreeMap<String, String>,
     /// The most shards that the load can ask for; `None` means one per usable core.
     pub shards_max: Option<usize>,
     /// Whether the samples of a dead node's targets are sent without waiting for it to restart.
     pub skips_crash_wait: bool,
     /// Whether `POST /api/v1/write` takes remote write.
     pub takes_pushes: bool,
-    /// The header by which such a request may choose its tenant.
+    /// The header by which a pushed request may choose its tenant.
     pub push_tenant_header: Option<String>,
 }
 
-impl Options {
+impl EngineOptions {
+    /// The options that have no default. All others are off.
+    pub fn new(
+        config_file: PathBuf,
+        storage_path: PathBuf,
+        sync: SyncPolicy,
+        listen_addresses: Vec<SocketAddr>,
+    ) -> Self {
+        Self {
+            config_file,
+            storage_path,
+            retention_bytes_max: 0,
+            retention_age_ms_max: 0,
+            sync,
+            listen_addresses,
+            monitoring_address: None,
+            web_config_file: None,
+            lifecycle: false,
+            reloads: false,
+            shows_bodies: false,
+            forgets_nodes: false,
+            reads_configs: false,
+            config_tokens_file: None,
+            flush_deadline_ms: 0,
+            shards: None,
+            cluster: None,
+            implied_cluster: None,
+            io: None,
+            mount: Mount::default(),
+            strict: false,
+            features: Features::default(),
+            reload_interval_ms: None,
+            forget_after_ms: None,
+            stops_early: false,
+            flags: BTreeMap::new(),
+            shards_max: None,
+            skips_crash_wait: false,
+            takes_pushes: false,
+            push_tenant_header: None,
+        }
+    }
+
     /// Reads the configuration file and applies the command line's overrides.
     pub(crate) fn load_config(&self) -> Result<Config, ConfigError> {
         let mut config = Config::load_with(&self.config_file, self.features)?;
@@ -169,7 +206,8 @@ pub enum RunError {
 
 impl RunError {
     pub(crate) fn start(what: &str, reason: &dyn std::fmt::Display) -> Self {
-        let (what, reason) = (what.to_owned(), reason.to_string());
+        let what = what.to_owned();
+        let reason = reason.to_string();
         Self::Start { what, reason }
     }
 }

@@ -1,6 +1,7 @@
 //! Decides whether `lifecycler.ring` makes this node a part of a cluster, and with which options.
 //!
-//! In Grafana Agent that setting alone makes a cluster. Here flags come first, then `lifecycler`.
+//! In Grafana Agent that setting alone enables clustering. Here the `--cluster.*` flags take
+//! precedence over the settings in `lifecycler`.
 
 use crate::gossip::{ClusterOptions, DirectoryLink};
 use crate::options::RunError;
@@ -17,7 +18,11 @@ pub(crate) fn open(
     implied: Option<ClusterOptions>,
     storage_path: &Path,
 ) -> Result<Option<(Ring, DirectoryLink)>, RunError> {
-    let Some(service) = config.scraping_service.as_ref().filter(|one| one.has_ring) else {
+    let Some(service) = config
+        .scraping_service
+        .as_ref()
+        .filter(|settings| settings.has_ring)
+    else {
         return Ok(None);
     };
     let is_implied = cluster.is_none();
@@ -76,5 +81,5 @@ pub(crate) fn open(
     Ok(Some((ring, link)))
 }
 
-/// Leaves room for the suffix in a node's name.
+/// How much of the host name goes into a generated node name, which leaves space for the suffix.
 const HOST_CHARS_MAX: usize = 56;

@@ -2,20 +2,20 @@
 //! until shutdown.
 
 use crate::control::{
-    Control, Gossip, Launcher, Listeners, LogSender, Pushing, Scaling, Service, Threads,
-    has_saved_fences,
+    Control, GossipHandle, Listeners, PushControl, Service, ShardLauncher, ShardScaling, Threads,
+    WalSender, has_saved_fences,
 };
 use crate::gossip::{ClusterOptions, DirectoryLink, GOSSIP_MESSAGES_MAX, GossipThread, Place};
-use crate::options::{Options, RunError, Tuning};
+use crate::options::{EngineOptions, RunError};
 use crate::server::Sites;
-use crate::storage::{Storage, StorageError, WatchedFolder, destinations, former_logs};
+use crate::storage::{Storage, StorageError, WatchedFolder, destinations, former_wals};
 use crate::{follow, task};
 use ringscrape_config::Config;
 use ringscrape_config::scraping_service::ServiceSettings;
 use ringscrape_metrics::{nofile_limits, raise_nofile_limit};
 use ringscrape_runtime::background::Background;
 use ringscrape_shard::executor::Io;
-use ringscrape_shard::internal::{Folder, Shared, uring_refused_for};
+use ringscrape_shard::internal::{Shared, StorageFolder, uring_refused_for};
 use ringscrape_shard::memory;
 use ringscrape_store::{GossipLinks, StorePlace};
 use std::net::SocketAddr;
@@ -32,11 +32,11 @@ pub fn set_memory_limit(bytes: u64) {
     Shared::of_process().budget.set_limit(bytes);
 }
 
-/// A killed process has logged more than its rules have saved, and the logs of another number of
+/// A killed process has logged more than its rules have saved, and the WALs of another number of
 /// shards are not read for aggregation later.
 async fn catch_up_rules(path: &Path, shard_count: usize) {
     if Storage::shard_count(path).is_ok_and(|before| before != shard_count)
-        && let Err(error) = LogSender::catch_up_rules(path, false, Duration::from_mins(1)).await
+        && let Err(error) = WalSender::catch_up_rules(path, false, Duration::from_mins(1)).await
     {
         warn!(%error, "aggregation goes on from its checkpoints, without the scrapes since");
     }
@@ -46,15 +46,7 @@ async fn catch_up_rules(path: &Path, shard_count: usize) {
 ///
 /// # Errors
 /// The process could not start, or a shard has died.
-pub fn run(options: Options) -> Result<(), RunError> {
-    run_tuned(options, &Tuning::default())
-}
-
-/// Like [`run`], with further options.
-///
-/// # Errors
-/// As [`run`].
-pub fn run_tuned(mut options: Options, tuning: &Tuning) -> Result<(), RunError> {
+pub fn run_engine(mut options: EngineOptions) -> Result<(), RunError> {
     memory::give_large_back();
     let runtime = tokio::runtime::Builder::new_current_thread()
         .enable_all()
@@ -66,8 +58,8 @@ pub fn run_tuned(mut options: Options, tuning: &Tuning) -> Result<(), RunError> 
     crate::discovery_kinds::register_kinds();
     let shared = Shared::of_process();
     raise_nofile_limit();
-    let scaling = Scaling::new(&options, tuning.shards_max, shared.clone());
-    let shard_count = scaling.first_count(has_saved_fences(&options.storage_path));
+    let scaling = ShardScaling::new(&options, options.shards_max, shared.clone());
+    let shard_count = scaling.initial_count(has_saved_fences(&options.storage_path));
     let uring_refused = || uring_refused_for(scaling.max);
     let (io, refused) = match options.io {
         Some(Io::Uring) => match uring_refused() {
@@ -82,7 +74,7 @@ pub fn run_tuned(mut options: Options, tuning: &Tuning) -> Result<(), RunError> 
     let sites = sites.map_err(|reason| RunError::WebConfig { reason })?;
     task::block_on(&runtime, catch_up_rules(&options.storage_path, shard_count));
     let storage = Storage::lock(&options.storage_path)?;
-    crate::storage::warn_of_agent_beside(storage.path());
+    crate::storage::warn_of_prometheus_wal(storage.path());
     let implied = options.implied_cluster.take();
     let ring = crate::ring::open(&config, &mut options.cluster, implied, storage.path())?;
     let (ring, link) = ring.unzip();
@@ -94,38 +86,47 @@ pub fn run_tuned(mut options: Options, tuning: &Tuning) -> Result<(), RunError> 
             .local_addr()
             .unwrap_or(options.listen_addresses[0]);
         let gossip = match options.cluster.clone() {
-            Some(cluster) => Some(join(cluster, tuning, storage.path(), address, link)?),
+            Some(cluster) => Some(join(
+                cluster,
+                options.skips_crash_wait,
+                storage.path(),
+                address,
+                link,
+            )?),
             None => None,
         };
-        if let (Some(ring), Some(Gossip { thread, .. })) = (ring, &gossip) {
+        if let (Some(ring), Some(GossipHandle { thread, .. })) = (ring, &gossip) {
             let _on_network = network.enter();
             task::spawn(ring.run(thread.name.to_string(), thread.gossip_address));
         }
         let service = match &config.scraping_service {
             Some(settings) => {
-                let links = gossip.as_ref().map(Gossip::store_links);
+                let links = gossip.as_ref().map(GossipHandle::store_links);
                 let _on_network = network.enter();
                 Some(serve(&config, settings, &storage, links)?)
             }
             None => None,
         };
         // The service knows the file's endpoints as they are configured, as after a reload.
-        let known = destinations::resume(storage.path(), &mut config.remote_write);
+        let known =
+            config.edit_endpoints(|endpoints| destinations::resume(storage.path(), endpoints));
         let is_holding = options.cluster.is_some() && has_saved_fences(storage.path());
-        let former = former_logs(storage.path(), shard_count, is_holding)?.into();
+        let former = former_wals(storage.path(), shard_count, is_holding)?.into();
         warn_of_few_files();
         let storage_path = storage.path().to_owned();
         let folder = WatchedFolder::new(storage);
-        let pushing = Pushing::start(&options, tuning, shared)?;
-        let for_pushes = pushing.as_ref().map_or(0, |own| own.connections);
+        let pushing = PushControl::start(&options, shared)?;
+        let for_pushes = pushing
+            .as_ref()
+            .map_or(0, |pushing| pushing.connections_max);
         sites.allow_for_pushes(for_pushes as usize / listeners.api.len());
-        let launcher = Launcher {
-            for_pushes,
+        let launcher = ShardLauncher {
+            push_connections: for_pushes,
             io,
             shared: shared.clone(),
             folder: folder.clone(),
         };
-        let shards = launcher.start(&options, (shard_count, former), || None)?;
+        let shards = launcher.start(&options, shard_count, former, || None)?;
         // Open the files that are there already. `claim` logs its errors.
         let _ = folder.claim();
         let watched = folder.watch();
@@ -158,13 +159,13 @@ pub fn run_tuned(mut options: Options, tuning: &Tuning) -> Result<(), RunError> 
         }
         let threads = Threads {
             network,
-            shards: shards.inspected(options.shows_bodies),
+            shards: shards.with_inspector(options.shows_bodies),
             gossip,
             launcher,
             scaling,
             pushing,
         };
-        Control::new(Arc::new(options), (config, known), sites, threads, service)
+        Control::new(Arc::new(options), config, known, sites, threads, service)
             .run(listeners, hangup)
             .await?;
         match folder.samples_unwritten() {
@@ -184,7 +185,7 @@ pub fn run_tuned(mut options: Options, tuning: &Tuning) -> Result<(), RunError> 
 /// The listen backlog: how many connections may wait to be accepted.
 const BACKLOG: u32 = 1024;
 
-fn listen_all(options: &Options, network: &Background) -> Result<Listeners, RunError> {
+fn listen_all(options: &EngineOptions, network: &Background) -> Result<Listeners, RunError> {
     let api = options
         .listen_addresses
         .iter()
@@ -217,11 +218,11 @@ fn listen(address: SocketAddr, network: &Background) -> Result<TcpListener, RunE
 /// Starts the gossip thread, which joins this node to the cluster.
 fn join(
     options: ClusterOptions,
-    tuning: &Tuning,
+    skips_crash_wait: bool,
     storage_path: &Path,
     api_address: SocketAddr,
     link: Option<DirectoryLink>,
-) -> Result<Gossip, RunError> {
+) -> Result<GossipHandle, RunError> {
     let (control, messages) = mpsc::channel(GOSSIP_MESSAGES_MAX);
     let loopback = control.downgrade();
     let place = Place {
@@ -233,8 +234,8 @@ fn join(
         reason: error.to_string(),
     })?;
     info!(node = %thread.name, gossip = %thread.gossip_address, "cluster mode enabled");
-    Ok(Gossip {
-        skips_crash_wait: tuning.skips_crash_wait,
+    Ok(GossipHandle {
+        skips_crash_wait,
         thread,
         options,
         messages,

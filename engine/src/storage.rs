@@ -19,14 +19,14 @@ pub(crate) use watch::WatchedFolder;
 /// Sanity limit on the saved shard count: more than any machine has cores.
 const SHARDS_MAX: usize = 4096;
 /// The version of the mapping of targets to shards (`shard_of`). Raise it when the mapping changes,
-/// so that logs written with the old one are sent first.
-const SHARING: u32 = 3;
-/// The version in which the key of every target included its URL.
-const SHARING_BY_URL: u32 = 2;
-/// The name prefix of directories that hold the logs of a run with a different shard count.
+/// so that WALs written with the old mapping are sent first.
+const SHARDING_VERSION: u32 = 3;
+/// The version of the mapping in which the key of every target included its URL.
+const SHARDING_VERSION_URL_KEYS: u32 = 2;
+/// The name prefix of directories that hold the WALs of a run with a different shard count.
 const GENERATION_PREFIX: &str = "former-";
 /// The permissions of a new file, before the umask.
-const USUAL_MODE: u32 = 0o666;
+const DEFAULT_FILE_MODE: u32 = 0o666;
 
 /// The locked storage directory. The lock is released when the process ends, even by a crash.
 #[derive(Debug)]
@@ -71,7 +71,7 @@ pub enum StorageError {
 }
 
 /// Whether `path` holds a Prometheus WAL, whose segment files have eight-digit names.
-fn is_of_agent(path: &Path) -> bool {
+fn has_prometheus_wal(path: &Path) -> bool {
     let entries = std::fs::read_dir(path.join("wal")).into_iter().flatten();
     let mut files = entries.flatten().filter(|entry| entry.path().is_file());
     files.any(|entry| {
@@ -81,21 +81,23 @@ fn is_of_agent(path: &Path) -> bool {
     })
 }
 
-/// The folder for ringscrape's files: `path`, or a subfolder if `path` is that of Prometheus, which
-/// ignores the subfolder. With `is_shared`, so is a `path` that neither of them has used yet.
+/// The folder for ringscrape's files: `path` itself, or a subfolder if `path` belongs to
+/// Prometheus, which ignores the subfolder. With `is_shared`, the subfolder is also used if neither
+/// program has used `path` yet.
 pub fn own_folder(path: &Path, is_shared: bool) -> PathBuf {
     let inner = path.join("ringscrape");
     let is_used = |folder: &Path| folder.join("wal/shards").exists();
-    match !is_used(path) && (is_of_agent(path) || is_shared || is_used(&inner)) {
+    match !is_used(path) && (has_prometheus_wal(path) || is_shared || is_used(&inner)) {
         true => inner,
         false => path.to_owned(),
     }
 }
 
-/// Says that Prometheus' samples stay unsent, if `own` is the subfolder beside its WAL.
-pub(crate) fn warn_of_agent_beside(own: &Path) {
+/// Warns that Prometheus' samples stay unsent, if `own` is ringscrape's subfolder beside a
+/// Prometheus WAL.
+pub(crate) fn warn_of_prometheus_wal(own: &Path) {
     let outer = own.parent().filter(|_| own.ends_with("ringscrape"));
-    if let Some(outer) = outer.filter(|outer| is_of_agent(outer)) {
+    if let Some(outer) = outer.filter(|outer| has_prometheus_wal(outer)) {
         warn!(
             path = %outer.display(),
             "the WAL of Prometheus is kept but not sent: if it had a backlog, send that with \
@@ -110,7 +112,7 @@ impl Storage {
     /// # Errors
     /// The directory cannot be created or written, or another process has locked it.
     pub fn lock(path: &Path) -> Result<Self, StorageError> {
-        if is_of_agent(path) {
+        if has_prometheus_wal(path) {
             let path = path.to_owned();
             return Err(StorageError::OfAgent { path });
         }
@@ -162,10 +164,10 @@ impl Storage {
         })
     }
 
-    /// The shard count with which the log in `path` was written.
+    /// The shard count with which the WAL in `path` was written.
     ///
     /// # Errors
-    /// There is no log, or the count is damaged.
+    /// There is no WAL, or the count is damaged.
     pub(crate) fn shard_count(path: &Path) -> Result<usize, StorageError> {
         let file = path.join("wal/shards");
         let text = std::fs::read_to_string(&file).map_err(io("find a WAL: cannot read", &file))?;
@@ -178,20 +180,20 @@ impl Storage {
     }
 }
 
-/// Prepares a locked `path` for `shard_count` shards, and returns the logs that were written with
-/// a different shard count, oldest first.
+/// Prepares a locked `path` for `shard_count` shards, and returns the WALs that were written with a
+/// different shard count, oldest first.
 ///
-/// A target's records are in its shard's log, and its samples must be sent in order. When the
-/// shard count changes, a target may move to another log while its old one is still unsent. So
-/// the old directories are set aside, to be sent before the new ones.
+/// A target's records are in its shard's WAL, and its samples must be sent in order. When the shard
+/// count changes, a target may move to another WAL while its old one is still unsent. So the old
+/// directories are set aside, to be sent before the new ones.
 ///
-/// With `keeps_url_keys`, logs in which target keys include the URL stay in use. That suits a
-/// process that only sends, and a node that holds samples back, which it can do only in its
-/// current logs.
+/// With `keeps_url_keys`, WALs in which target keys include the URL stay in use instead of being
+/// set aside. That suits a process that only sends, and a node that holds samples back, which it
+/// can do only in its current WALs.
 ///
 /// # Errors
 /// The saved shard count cannot be read or written, or a directory cannot be moved.
-pub(crate) fn former_logs(
+pub(crate) fn former_wals(
     path: &Path,
     shard_count: usize,
     keeps_url_keys: bool,
@@ -199,11 +201,11 @@ pub(crate) fn former_logs(
     let wal = path.join("wal");
     let file = wal.join("shards");
     std::fs::create_dir_all(&wal).map_err(io("create", &wal))?;
-    let present = format!("{shard_count} {SHARING}");
+    let present = format!("{shard_count} {SHARDING_VERSION}");
     let mut is_same = false;
     let before = match std::fs::read_to_string(&file) {
         Ok(text) => {
-            let is_by_url = text.trim() == format!("{shard_count} {SHARING_BY_URL}");
+            let is_by_url = text.trim() == format!("{shard_count} {SHARDING_VERSION_URL_KEYS}");
             is_same = text.trim() == present || is_by_url && keeps_url_keys;
             Some(parse_shard_count(&text).map_err(io("parse", &file))?)
         }
@@ -223,7 +225,7 @@ pub(crate) fn former_logs(
         }
         // Write the shard count last, and atomically. After a crash before this point, the next
         // start still sees the old count and finishes moving the directories.
-        write_synced(&file, format!("{present}\n").as_bytes(), USUAL_MODE)
+        write_synced(&file, format!("{present}\n").as_bytes(), DEFAULT_FILE_MODE)
             .map_err(io("write", &file))?;
     }
     let mut former = Vec::new();
@@ -238,16 +240,21 @@ pub(crate) fn former_logs(
         }
     }
     former.sort_unstable_by(|a, b| (a.generation, &a.dir).cmp(&(b.generation, &b.dir)));
-    number_on(path, &former, shard_count)?;
+    continue_segment_numbers(path, &former, shard_count)?;
     Ok(former)
 }
 
-/// Makes the segment numbers of new logs begin above those of the `former` ones, so that saved
-/// fences and other nodes' marks keep their meaning. An empty segment file does that.
-fn number_on(path: &Path, former: &[OldShardLog], shard_count: usize) -> Result<(), StorageError> {
-    // The shard that has to read a directory reports it if it cannot.
+/// Makes the segment numbers of new WALs begin above those of the `former` WALs, by creating an
+/// empty segment file. WAL positions that are saved in fences or known to other nodes then stay
+/// valid.
+fn continue_segment_numbers(
+    path: &Path,
+    former: &[OldShardLog],
+    shard_count: usize,
+) -> Result<(), StorageError> {
+    // Ignore unreadable directories. The shard that has to read such a directory reports the error.
     let next = |dir: &Path| next_segment(&FsStorage, dir).ok();
-    let Some(above) = former.iter().filter_map(|log| next(&log.dir)).max() else {
+    let Some(above) = former.iter().filter_map(|wal| next(&wal.dir)).max() else {
         return Ok(());
     };
     for dir in (0..shard_count).map(|shard| shard_dir(path, shard)) {
@@ -274,8 +281,8 @@ fn parse_shard_count(text: &str) -> std::io::Result<usize> {
 pub(crate) fn read_json<T: DeserializeOwned + Default>(path: &Path) -> T {
     let read = || -> std::io::Result<T> { Ok(serde_json::from_slice(&std::fs::read(path)?)?) };
     read().unwrap_or_else(|error| {
-        let json = error.get_ref().and_then(|it| it.downcast_ref());
-        // Damage does not leave valid JSON of another shape.
+        let json = error.get_ref().and_then(|inner| inner.downcast_ref());
+        // Valid JSON of another shape is not caused by damage, so a newer release wrote it.
         if json.is_some_and(serde_json::Error::is_data) {
             keep_newer(path);
         } else if error.kind() != std::io::ErrorKind::NotFound {
@@ -305,7 +312,7 @@ fn write_synced(path: &Path, bytes: &[u8], mode: u32) -> std::io::Result<()> {
 
 /// Replaces a small state file atomically and durably, on a blocking thread.
 pub(crate) async fn replace_file(path: PathBuf, bytes: Vec<u8>) -> std::io::Result<()> {
-    let writing = crate::task::blocking(move || write_synced(&path, &bytes, USUAL_MODE));
+    let writing = crate::task::blocking(move || write_synced(&path, &bytes, DEFAULT_FILE_MODE));
     // The task is cancelled only while the process stops.
     writing.await.unwrap_or(Ok(()))
 }
@@ -379,7 +386,7 @@ mod tests {
         let storage = Storage::lock(dir.path()).unwrap();
         let mut highest = 0;
         for shard_count in [2, 3, 1] {
-            former_logs(storage.path(), shard_count, false).unwrap();
+            former_wals(storage.path(), shard_count, false).unwrap();
             let dirs = Vec::from_iter((0..shard_count).map(|shard| shard_dir(dir.path(), shard)));
             let first = |dir: &PathBuf| ringscrape_shard::log::prepare(dir).unwrap();
             assert!(dirs.iter().all(|dir| first(dir) > highest));
@@ -403,7 +410,7 @@ mod tests {
     }
 
     #[test]
-    fn another_number_of_shards_sets_the_logs_aside() {
+    fn another_number_of_shards_sets_the_wals_aside() {
         let folder = tempfile::tempdir().unwrap();
         let storage = Storage::lock(folder.path()).unwrap();
         let wal = folder.path().join("wal");
@@ -413,14 +420,14 @@ mod tests {
             }
         };
         let former = |shards| {
-            let logs = former_logs(storage.path(), shards, false).unwrap();
-            let name = |log: &OldShardLog| {
-                let dir = log.dir.strip_prefix(&wal).unwrap();
-                (log.generation, dir.display().to_string())
+            let wals = former_wals(storage.path(), shards, false).unwrap();
+            let name = |old_wal: &OldShardLog| {
+                let dir = old_wal.dir.strip_prefix(&wal).unwrap();
+                (old_wal.generation, dir.display().to_string())
             };
-            logs.iter().map(name).collect::<Vec<_>>()
+            wals.iter().map(name).collect::<Vec<_>>()
         };
-        let log = |generation: u64, shard: u64| {
+        let former_wal = |generation: u64, shard: u64| {
             let name = format!("former-{generation:06}/shard-{shard:03}");
             (generation, name)
         };
@@ -429,25 +436,31 @@ mod tests {
         std::fs::create_dir(wal.join("shard-000.replaced")).unwrap();
         assert_eq!(former(2), []);
         std::fs::write(wal.join("shard-000/cursors"), "").unwrap();
-        assert_eq!(former(3), [log(1, 0), log(1, 1)]);
+        assert_eq!(former(3), [former_wal(1, 0), former_wal(1, 1)]);
         assert!(wal.join("former-000001/shard-000/cursors").exists());
         assert!(!wal.join("shard-000/cursors").exists() && wal.join("shard-000.replaced").exists());
         make(3);
-        assert_eq!(former(3), [log(1, 0), log(1, 1)]);
+        assert_eq!(former(3), [former_wal(1, 0), former_wal(1, 1)]);
         // Simulate a power cut halfway through the move, before the count was written.
         std::fs::create_dir(wal.join("former-000002")).unwrap();
         std::fs::rename(wal.join("shard-001"), wal.join("former-000002/shard-001")).unwrap();
         assert_eq!(
             former(1),
-            [log(1, 0), log(1, 1), log(2, 1), log(3, 0), log(3, 2)]
+            [
+                former_wal(1, 0),
+                former_wal(1, 1),
+                former_wal(2, 1),
+                former_wal(3, 0),
+                former_wal(3, 2)
+            ]
         );
         // The same shard count, but a different mapping of targets to shards.
         make(1);
         assert_eq!(former(1).len(), 5);
         std::fs::write(folder.path().join("wal/shards"), "1\n").unwrap();
-        assert_eq!(former(1).last(), Some(&log(4, 0)));
+        assert_eq!(former(1).last(), Some(&former_wal(4, 0)));
         std::fs::write(folder.path().join("wal/shards"), "x").unwrap();
-        let error = former_logs(storage.path(), 8, false)
+        let error = former_wals(storage.path(), 8, false)
             .unwrap_err()
             .to_string();
         assert!(error.contains("not a shard count"), "{error}");
@@ -463,7 +476,7 @@ mod tests {
     }
 
     #[test]
-    fn the_log_of_an_agent_is_left_alone() {
+    fn the_wal_of_an_agent_is_left_alone() {
         let dir = tempfile::tempdir().unwrap();
         std::fs::create_dir(dir.path().join("wal")).unwrap();
         std::fs::write(dir.path().join("wal/00000007"), "x").unwrap();

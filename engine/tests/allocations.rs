@@ -1,4 +1,4 @@
-//! Sends bodies through the scrape path and the log, and counts the allocations and their bytes.
+//! Sends bodies through the scrape path and the WAL, and counts the allocations and their bytes.
 //!
 //! Not covered: the sockets, the remote-write requests, and the executor's allocations for each
 //! file write.
@@ -64,7 +64,7 @@ const TARGETS: usize = 4;
 const BODIES: usize = 7;
 /// How many bytes of a body are fed to the parser at a time.
 const WINDOW_BYTES: usize = 16 << 10;
-/// The number of scrapes between two simulated rounds of writing the log to disk and sending its
+/// The number of scrapes between two simulated rounds of writing the WAL to disk and sending its
 /// records.
 const VISIT_EVERY: usize = 40;
 
@@ -93,7 +93,7 @@ struct Shard {
     tables: Tables,
     targets: Vec<(Arc<Target>, TargetState)>,
     route: Arc<Route>,
-    log: ShardLog,
+    wal: ShardLog,
     writes: Vec<Write>,
     read_to: Position,
     samples_read: u64,
@@ -113,16 +113,16 @@ impl Shard {
             });
             (target.clone(), TargetState::new(target, rules.clone()))
         };
-        let log = ShardLog::new(LogOptions::default(), 1);
+        let wal = ShardLog::new(LogOptions::default(), 1);
         Self {
-            tables: Tables::with_pool(log.pool().clone()),
+            tables: Tables::with_pool(wal.pool().clone()),
             targets: (0..TARGETS).map(target).collect(),
             route: Arc::new(Route {
                 id: next_id(),
                 endpoints: Box::new(["receiver".into()]),
             }),
-            read_to: log.begin(),
-            log,
+            read_to: wal.begin(),
+            wal,
             writes: Vec::new(),
             samples_read: 0,
             file_bytes: 0,
@@ -134,7 +134,8 @@ impl Shard {
         self.now_ms += 1_000;
         let (target, state) = &mut self.targets[target];
         let mut walk = BodyReader::begin(&mut self.tables, state, Dialect::Text);
-        let (mut from, mut to) = (0, 0);
+        let mut from = 0;
+        let mut to = 0;
         while to < body.len() {
             to = body.len().min(to + WINDOW_BYTES);
             let last = to == body.len();
@@ -148,7 +149,7 @@ impl Shard {
             body_bytes: body.len() as u64,
         };
         let outcome = walk.finish(&mut self.tables, state, &report);
-        let scrape = self.log.pool().share(Scrape {
+        let scrape = self.wal.pool().share(Scrape {
             target: target.clone(),
             route: self.route.clone(),
             timestamp_ms: outcome.timestamp_ms,
@@ -157,14 +158,14 @@ impl Shard {
             stale: outcome.stale,
             sides: outcome.sides,
         });
-        self.log.append(scrape, self.now_ms);
+        self.wal.append(scrape, self.now_ms);
         outcome.stats.matched
     }
 
-    /// Simulates writing the write-ahead log to its files, and a remote-write endpoint reading and
+    /// Simulates writing the WAL to its files, and a remote-write endpoint reading and
     /// acknowledging the records.
     fn visit(&mut self) {
-        self.log.take_writes_into(self.now_ms, &mut self.writes);
+        self.wal.take_writes_into(self.now_ms, &mut self.writes);
         for write in self.writes.drain(..) {
             if let Write::Bytes {
                 segment,
@@ -174,17 +175,17 @@ impl Shard {
             {
                 let offset = offset + bytes.len() as u32;
                 self.file_bytes += bytes.len() as u64;
-                self.log.written(Position { segment, offset });
-                self.log.synced(Position { segment, offset });
-                self.log.give_back(bytes);
+                self.wal.written(Position { segment, offset });
+                self.wal.synced(Position { segment, offset });
+                self.wal.give_back(bytes);
             }
         }
-        while let TailRead::Entry(entry) = self.log.tail_after(self.read_to) {
+        while let TailRead::Entry(entry) = self.wal.tail_after(self.read_to) {
             let entry = entry.clone();
             self.samples_read += entry.scrape.values.len() as u64;
             self.read_to = entry.end;
         }
-        self.log.release(self.read_to);
+        self.wal.release(self.read_to);
     }
 
     fn run(&mut self, scrapes: usize, bodies: &[String]) -> u64 {
@@ -206,12 +207,10 @@ fn a_scrape_like_the_one_before_allocates_nothing() {
     let mut shard = Shard::new();
     shard.run(1_100, &bodies);
     shard.visit();
-    let (keyframes, read, written) = (
-        shard.log.stats().keyframes,
-        shard.samples_read,
-        shard.file_bytes,
-    );
-    let segments = shard.log.stats().segments_created;
+    let keyframes = shard.wal.stats().keyframes;
+    let read = shard.samples_read;
+    let written = shard.file_bytes;
+    let segments = shard.wal.stats().segments_created;
 
     let before = ALLOCATIONS.get();
     let matched = shard.run(900, &bodies);
@@ -223,7 +222,7 @@ fn a_scrape_like_the_one_before_allocates_nothing() {
         "every line took the fast path"
     );
     assert!(
-        shard.log.stats().keyframes > keyframes + 50,
+        shard.wal.stats().keyframes > keyframes + 50,
         "keyframes too"
     );
     assert!(
@@ -231,7 +230,7 @@ fn a_scrape_like_the_one_before_allocates_nothing() {
         "all was read"
     );
     assert!(shard.file_bytes > written, "all was written");
-    assert_eq!(shard.log.stats().segments_created, segments);
+    assert_eq!(shard.wal.stats().segments_created, segments);
     assert_eq!(allocations, 0);
 }
 
@@ -254,16 +253,18 @@ fn memory_stays_flat_through_a_week_of_churn() {
     let config = Config::parse("c.yml".as_ref(), text, &|_| None).expect("a good file");
     let mut deriver = Deriver::new(&config.remote_write[0]);
     let mut request = OpenRequest::new(Form::v1(Compression::Zstd));
-    let (mut shard, mut compressor) = (Shard::new(), Compressor::new());
+    let mut shard = Shard::new();
+    let mut compressor = Compressor::new();
     let mut peaks = [0; 7 * 24];
     for minute in 0..60 * peaks.len() {
         shard.now_ms += 59_000;
         shard.scrape(0, churning_body(minute).as_bytes());
-        let TailRead::Entry(entry) = shard.log.tail_after(shard.read_to) else {
+        let TailRead::Entry(entry) = shard.wal.tail_after(shard.read_to) else {
             panic!("no record in minute {minute}");
         };
         let scrape = &entry.scrape;
-        let (target, all) = (deriver.target(&scrape.target), 0..positions(scrape));
+        let target = deriver.target(&scrape.target);
+        let all = 0..positions(scrape);
         let template = |block: &_| Template {
             block: deriver.block(block, &target),
             ..Template::default()
@@ -288,9 +289,10 @@ fn memory_stays_flat_through_a_week_of_churn() {
 
 #[test]
 fn a_closed_reader_of_the_log_keeps_no_memory() {
-    let (mut shard, storage) = (Shard::new(), Arc::new(MemoryStorage::new()));
+    let mut shard = Shard::new();
+    let storage = Arc::new(MemoryStorage::new());
     shard.scrape(0, body(0).as_bytes());
-    for write in shard.log.take_writes(shard.now_ms) {
+    for write in shard.wal.take_writes(shard.now_ms) {
         if let Write::Bytes {
             segment,
             offset,
@@ -303,8 +305,8 @@ fn a_closed_reader_of_the_log_keeps_no_memory() {
                 .unwrap();
         }
     }
-    shard.log.written(shard.log.end());
-    let DiskRead::Segment(readable) = shard.log.segments().readable_from(shard.read_to) else {
+    shard.wal.written(shard.wal.end());
+    let DiskRead::Segment(readable) = shard.wal.segments().readable_from(shard.read_to) else {
         panic!("nothing is written");
     };
     let mut reader = LogReader::new(storage, "/wal".into());

@@ -1,16 +1,16 @@
 //! Checks that the reference pages in `docs` match the tables that they are generated from.
 
-use ringscrape_engine::metrics::table;
 use std::fmt::Write;
 
 /// Run with `UPDATE_DOCS=1` to regenerate the page.
 #[test]
 fn metrics_page_is_current() {
+    ringscrape_engine::discovery::register_kinds();
     let mut page = String::from(
-        "# Metrics\n\nWhat `/metrics` shows. Written from the table in `engine/metrics/src/table.rs`.\n\n\
+        "# Metrics\n\nWhat `/metrics` shows. It is generated from the source.\n\n\
          | Metric | Kind | Labels | Meaning |\n|---|---|---|---|\n",
     );
-    for metric in table::ALL {
+    for metric in ringscrape_metrics::registry() {
         let labels: Vec<String> = metric.labels.iter().map(|l| format!("`{l}`")).collect();
         let kind = metric.kind.as_str();
         writeln!(

@@ -73,11 +73,12 @@ fn config(dir: &Path, url: &str, aggregates: bool) -> String {
 /// The increase of a histogram's buckets over all series, as `increase()` counts it without
 /// extrapolation.
 fn increases(prometheus: &Prometheus, name: &str) -> BTreeMap<String, f64> {
-    let (mut sums, mut last) = (BTreeMap::new(), None);
+    let mut sums = BTreeMap::new();
+    let mut last = None;
     // A node that stops sends its last results ahead of time.
     for (labels, value) in prometheus.samples(&format!("{name}[1h] offset -1m")) {
         let before = last.replace((labels.clone(), value));
-        let increase = match before.filter(|(own, _)| *own == labels) {
+        let increase = match before.filter(|(value, _)| *value == labels) {
             Some((_, before)) if value >= before => value - before,
             Some(_) => value,
             None => 0.0,
@@ -114,7 +115,8 @@ fn the_increase_of_the_aggregates_is_that_of_the_raw_series() {
     let Some(mut prometheus) = Prometheus::start(&[]) else {
         return;
     };
-    let (dir, is_restless) = (temp_dir(), Arc::new(AtomicBool::new(true)));
+    let dir = temp_dir();
+    let is_restless = Arc::new(AtomicBool::new(true));
     let exporter = exporter(is_restless.clone());
     write_targets(dir.path(), &exporter, 0);
     let url = format!("http://{}/api/v1/write", prometheus.address);
@@ -161,7 +163,8 @@ fn the_increase_of_the_aggregates_is_that_of_the_raw_series() {
         let query = format!("histogram_quantile(0.1, sum by (le) (increase({name}[1h])))");
         prometheus.samples(&query)[0].1
     };
-    let (raw, results) = (quantile("took_bucket"), quantile(&total));
+    let raw = quantile("took_bucket");
+    let results = quantile(&total);
     assert!((raw / results - 1.0).abs() < 0.1, "{raw} and {results}");
     for node in &nodes[..2] {
         let refused = node.metric("prometheus_remote_storage_samples_failed_total", &[]);
@@ -172,14 +175,15 @@ fn the_increase_of_the_aggregates_is_that_of_the_raw_series() {
     // their first scrapes elsewhere.
     is_restless.store(true, Relaxed);
     go_on(&exporter, 4);
-    let (targets, killed) = (nodes[1].targets() as f64, Instant::now());
+    let targets = nodes[1].targets() as f64;
+    let killed = Instant::now();
     nodes[1].kill();
     settle(&nodes[..1]);
     let lost_max = targets * (killed.elapsed().as_secs_f64() + 4.0) * INCREASE_PER_S_MAX;
     is_restless.store(false, Relaxed);
     go_on(&exporter, 8);
     wait::until("the loss is within its bound", LIMIT, state, || {
-        let [raw, results] = both().map(|own| own["\"+Inf\""]);
+        let [raw, results] = both().map(|buckets| buckets["\"+Inf\""]);
         (has_caught_up(&nodes[0]) && (0.0..lost_max).contains(&(raw - results))).then_some(())
     });
 }
@@ -191,7 +195,8 @@ fn a_restart_of_all_nodes_changes_no_result() {
     let Some(prometheus) = Prometheus::start(&[]) else {
         return;
     };
-    let (dir, is_restless) = (temp_dir(), Arc::new(AtomicBool::new(true)));
+    let dir = temp_dir();
+    let is_restless = Arc::new(AtomicBool::new(true));
     let exporter = exporter(is_restless.clone());
     write_targets(dir.path(), &exporter, 0);
     let url = format!("http://{}/api/v1/write", prometheus.address);
@@ -235,7 +240,8 @@ fn targets_move_to_and_from_a_node_of_0b7c0af() {
     let Some(released) = debian::released("0b7c0af") else {
         return;
     };
-    let (dir, recorder) = (temp_dir(), Recorder::start());
+    let dir = temp_dir();
+    let recorder = Recorder::start();
     let exporter = Exporter::start(|scrape| {
         Page::text(format!("took_bucket {}\n", 1_000_000 + scrape.number))
     });

@@ -24,7 +24,8 @@ fn config(receiver: &Prometheus, keys: &str) -> String {
 
 /// This many series of the metric `backlog`, with labels that no other target has.
 fn layout(target: u64, series: u32) -> Arc<Layout> {
-    let (mut bytes, mut entries) = (Vec::new(), Vec::new());
+    let mut bytes = Vec::new();
+    let mut entries = Vec::new();
     for number in 0..series {
         for (name, value) in [
             ("__name__", "backlog"),
@@ -62,13 +63,11 @@ fn write_backlog(storage: &Path, node: u64, hours: i64) -> u64 {
     let now_ms = UNIX_EPOCH.elapsed().expect("the clock is set").as_millis() as i64;
     let mut samples = 0;
     for (shard, series) in (0..).zip([1, 3, 20, 150 / (1 + 9 * node as u32)]) {
-        let (key, dir) = (
-            4 * node + shard,
-            storage.join(format!("wal/shard-{shard:03}")),
-        );
+        let key = 4 * node + shard;
+        let dir = storage.join(format!("wal/shard-{shard:03}"));
         std::fs::create_dir_all(&dir).expect("cannot make a directory");
-        let mut log = ShardLog::new(LogOptions::default(), 1);
-        log.adopt(Default::default());
+        let mut wal = ShardLog::new(LogOptions::default(), 1);
+        wal.adopt(Default::default());
         let mut scrape = Scrape {
             target: Target::new(key, [("job".into(), "old".into())].into()),
             route: Route::new(["store"]),
@@ -83,13 +82,13 @@ fn write_backlog(storage: &Path, node: u64, hours: i64) -> u64 {
             .filter(|ago| shard > 0 || !(600..900).contains(ago))
         {
             scrape.timestamp_ms = now_ms - minutes * 60_000;
-            log.append(Arc::new(scrape.clone()), scrape.timestamp_ms);
+            wal.append(Arc::new(scrape.clone()), scrape.timestamp_ms);
             samples += u64::from(series);
             if minutes % 60 == 0 {
-                log.close();
+                wal.close();
             }
         }
-        for write in log.take_writes(now_ms) {
+        for write in wal.take_writes(now_ms) {
             if let Write::Bytes {
                 segment,
                 offset,
@@ -120,7 +119,8 @@ fn catch_up(shapes: &[(usize, i64)], keys: &str) {
     receiver.stop();
     let names = &["a", "b", "c"][..shapes.len()];
     let mut nodes = node::on_loopback(dir.path(), names, &config(&receiver, keys), &[]);
-    let (peers, mut samples) = (node::addresses(&nodes), 0);
+    let peers = node::addresses(&nodes);
+    let mut samples = 0;
     for ((number, node), (shards, hours)) in (0..).zip(&mut nodes).zip(shapes) {
         samples += write_backlog(&dir.path().join(&node.name).join("data"), number, *hours);
         node.set_shards(*shards);
@@ -164,7 +164,8 @@ fn wal_send_keeps_the_shards_in_step() {
     let Some(receiver) = Prometheus::start(&[]) else {
         return;
     };
-    let (storage, file) = (dir.path().join("data"), dir.path().join("config.yml"));
+    let storage = dir.path().join("data");
+    let file = dir.path().join("config.yml");
     let samples = write_backlog(&storage, 0, 24);
     write_file(&file, config(&receiver, ""));
     run(cli(&["wal", "send", "--config.file"])

@@ -42,8 +42,8 @@ const RULES: &str = "[{source_labels: [__name__], regex: 'go_.*', action: drop},
                      {source_labels: [instance], target_label: host}]";
 
 fn data(node: &Node, query: &str) -> Value {
-    let answer = node.send("GET", &format!("/api/v1/cardinality?{query}"), &[], "");
-    answer.expect(200).json()["data"].take()
+    let response = node.send("GET", &format!("/api/v1/cardinality?{query}"), &[], "");
+    response.expect(200).json()["data"].take()
 }
 
 /// Each row's name with the number at `path`.
@@ -90,14 +90,18 @@ fn wait_equal(node: &Node, filter: &str, prometheus: &Prometheus, selector: &str
         let metrics = theirs.remove("__name__").unwrap_or_default();
         let ours = |query: &str, path| rows(node, &format!("{filter}&{query}"), path);
         let of_labels = |figure: fn(&BTreeMap<String, u64>) -> u64| {
-            BTreeMap::from_iter(theirs.iter().map(|(name, one)| (name.clone(), figure(one))))
+            BTreeMap::from_iter(
+                theirs
+                    .iter()
+                    .map(|(name, values)| (name.clone(), figure(values))),
+            )
         };
         let mut found = differences(ours("by=metric", "/series"), metrics);
         let series = of_labels(|values| values.values().sum());
         found.extend(differences(ours("by=label", "/series"), series));
         let values = of_labels(|values| values.len() as u64);
         found.extend(differences(ours("by=label", "/values/count"), values));
-        // A question names one label: the filter's, if it has one.
+        // A request names one label: the filter's, if it has one.
         let filtered = filter.split_once("label=").map(|(_, label)| vec![label]);
         for label in filtered.unwrap_or(vec!["instance", "le", "mode"]) {
             let values = ours(&format!("by=value&label={label}"), "/series");
@@ -117,10 +121,13 @@ fn wait_equal(node: &Node, filter: &str, prometheus: &Prometheus, selector: &str
 /// One page of a real node exporter.
 fn node_exporter_page() -> Option<Vec<u8>> {
     let program = debian::program("prometheus-node-exporter", "prometheus-node-exporter")?;
-    let (mut command, address) = (Command::new(program), net::free_address());
+    let mut command = Command::new(program);
+    let address = net::free_address();
     command.arg(format!("--web.listen-address={address}"));
     command.arg("--collector.disable-defaults");
-    command.args(["cpu", "meminfo", "netdev", "uname"].map(|one| format!("--collector.{one}")));
+    command.args(
+        ["cpu", "meminfo", "netdev", "uname"].map(|collector| format!("--collector.{collector}")),
+    );
     let mut process = Process::spawn("node exporter", &mut command);
     process.wait_serving(|| http::get(address, "/metrics"));
     Some(http::get(address, "/metrics").ok()?.body)
@@ -211,13 +218,14 @@ fn counts_equal_those_of_a_prometheus_that_receives_the_samples() {
 
     nodes[2].kill();
     // Until the others have taken its targets, a node that is gone is named.
-    let (answer, all) = (data(&nodes[0], "by=job"), json!(["a", "b"]));
-    assert_eq!(answer["nodes"], all);
+    let response = data(&nodes[0], "by=job");
+    let all = json!(["a", "b"]);
+    assert_eq!(response["nodes"], all);
     let members = nodes[0].send("GET", "/api/v1/cluster", &[], "").json();
     let is_member = members["data"]["members"][2]["ringShare"] != 0.0;
     assert!(
-        answer["missing"][0]["node"] == "c" || !is_member,
-        "{answer}"
+        response["missing"][0]["node"] == "c" || !is_member,
+        "{response}"
     );
 }
 

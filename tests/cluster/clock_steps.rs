@@ -17,7 +17,8 @@ const LIMIT: Duration = Duration::from_secs(90);
 #[test]
 fn nodes_go_on_with_the_true_time_and_still_hand_targets_over() {
     let dir = temp_dir();
-    let (exporter, recorder) = (Exporter::counting(), Recorder::start());
+    let exporter = Exporter::counting();
+    let recorder = Recorder::start();
     let targets = exporter.static_configs(TARGETS as u64, "number");
     let config = json!({
         "global": {"scrape_interval": "2s"},
@@ -44,10 +45,11 @@ fn nodes_go_on_with_the_true_time_and_still_hand_targets_over() {
     let wait_for_true_time = |targets: usize| {
         let scraped = || {
             let samples = recorder.samples("w");
-            let fresh = (samples.iter())
-                .filter(|one| one.name() == "x" && !one.is_stale())
-                .filter(|one| is_true_time(one.timestamp_ms));
-            BTreeSet::from_iter(fresh.map(|one| one.label("number"))).len()
+            let fresh = samples
+                .iter()
+                .filter(|sample| sample.name() == "x" && !sample.is_stale())
+                .filter(|sample| is_true_time(sample.timestamp_ms));
+            BTreeSet::from_iter(fresh.map(|sample| sample.label("number"))).len()
         };
         let state = || format!("{} of {targets}", scraped());
         wait::until("targets have the true time", LIMIT, state, || {

@@ -160,7 +160,7 @@ const BUDGETED: Size = Size {
     series: 10,
     interval_s: 5,
 };
-/// Each node's budget in samples per second. Two nodes have room for two thirds of the targets.
+/// Each node's budget in samples per second. Two nodes have capacity for two thirds of the targets.
 const BUDGET: f64 = 2_400.0;
 
 #[test]
@@ -206,13 +206,13 @@ fn all_nodes_refuse_and_report_the_same_targets_beyond_their_budgets() {
         Duration::from_secs(5),
         || owners(&nodes[0]) == owners(&nodes[1]),
     );
-    for one in nodes[0].fleet() {
-        let why = one["whyUnowned"].as_str().unwrap_or_default();
+    for value in nodes[0].fleet() {
+        let why = value["whyUnowned"].as_str().unwrap_or_default();
         let is_said = why.contains("--cluster.samples-per-second-max");
-        assert_eq!(one["owner"].is_null(), is_said, "{one}");
+        assert_eq!(value["owner"].is_null(), is_said, "{value}");
     }
     for process in nodes.iter().map(Node::process) {
-        process.wait_for_log("no node has room for some targets");
+        process.wait_for_log("no node has capacity for some targets");
     }
     assert_eq!(testbed.fleet.missed_and_doubled().1, 0);
 }

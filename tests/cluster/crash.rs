@@ -41,7 +41,8 @@ fn a_killed_node_is_taken_over_within_the_detection_time() {
     let arrivals = testbed.fleet.arrivals_ago_ms(since + before);
     let killed_ago_ms = since.as_secs_f64() * 1e3;
     let interval_ms = SIZE.interval_s as f64 * 1e3;
-    let (mut takeover_ms, mut overdue_ms) = (Vec::new(), Vec::new());
+    let mut takeover_ms = Vec::new();
+    let mut overdue_ms = Vec::new();
     for instance in &orphans {
         let ago = &arrivals[instance];
         let last = ago

@@ -47,7 +47,7 @@ fn the_survivor_counts_unscraped_targets_and_takes_them_by_command() {
     let mut nodes = three(&testbed, &["--cluster.forget-after=0"]);
     for (name, reason) in [
         ("a", "received this command"),
-        ("b", "still answers"),
+        ("b", "still responds"),
         ("x", "no member"),
     ] {
         let refused = nodes[0].command(&["forget", name]).expect(1);

@@ -71,7 +71,8 @@ impl Bed {
 
     /// Each target's samples of a metric in the order of their arrival, without repetitions.
     fn by_target(&self, name: &str) -> BTreeMap<String, Vec<Sample>> {
-        let (mut all, mut seen) = (BTreeMap::<_, Vec<_>>::new(), BTreeSet::new());
+        let mut all = BTreeMap::<_, Vec<_>>::new();
+        let mut seen = BTreeSet::new();
         for sample in self.recorder.samples("raw") {
             if let Some(pod) = sample.label("pod").filter(|_| sample.name() == name)
                 && seen.insert((sample.labels.clone(), sample.timestamp_ms))
@@ -90,11 +91,15 @@ impl Bed {
         let is_new = |sample: &Sample| sample.timestamp_ms > now_ms;
         wait::until_true("all targets are current", LIMIT, || {
             let all = self.by_target("x");
-            all.values().filter(|own| own.iter().any(is_new)).count() == TARGETS
+            all.values()
+                .filter(|samples| samples.iter().any(is_new))
+                .count()
+                == TARGETS
         });
-        let (all, brief) = (self.by_target("x"), self.by_target("brief"));
+        let all = self.by_target("x");
+        let brief = self.by_target("brief");
         for (pod, samples) in &all {
-            let times = Vec::from_iter(samples.iter().map(|it| it.timestamp_ms));
+            let times = Vec::from_iter(samples.iter().map(|sample| sample.timestamp_ms));
             // A late scrape has a time within its slot, so any that was on time shows the grid.
             let is_grid = |on_time: &i64| {
                 let slot = |at_ms: i64| (at_ms - on_time).div_euclid(INTERVAL_MS);
@@ -102,8 +107,8 @@ impl Bed {
             };
             assert!(times.iter().any(is_grid), "{pod}: {times:?}");
             assert!(!samples.iter().any(Sample::is_stale), "{pod}");
-            let earlier = brief[pod].iter().filter(|it| !is_new(it));
-            let (ended, begun): (Vec<_>, Vec<_>) = earlier.partition(|it| it.is_stale());
+            let earlier = brief[pod].iter().filter(|sample| !is_new(sample));
+            let (ended, begun): (Vec<_>, Vec<_>) = earlier.partition(|sample| sample.is_stale());
             assert_eq!(ended.len() + 1, begun.len(), "{pod}");
         }
 
@@ -111,18 +116,20 @@ impl Bed {
         // A rule does not wait for the first scrape of a slow target.
         let first_ms = all
             .values()
-            .map(|own| own[1].timestamp_ms)
+            .map(|samples| samples[1].timestamp_ms)
             .fold(0, i64::max);
         let times = first_ms / 2_000 * 2_000 + 1..=until_ms;
         let inputs = all
             .values()
             .flatten()
-            .filter(|it| times.contains(&it.timestamp_ms))
+            .filter(|sample| times.contains(&sample.timestamp_ms))
             .count();
         let counted = || {
             let results = self.recorder.samples("results").into_iter();
-            let results = results.filter(|it| !it.is_stale() && times.contains(&it.timestamp_ms));
-            let once = results.map(|it| ((it.labels.clone(), it.timestamp_ms), it.value()));
+            let results =
+                results.filter(|sample| !sample.is_stale() && times.contains(&sample.timestamp_ms));
+            let once = results
+                .map(|sample| ((sample.labels.clone(), sample.timestamp_ms), sample.value()));
             BTreeMap::from_iter(once).values().sum::<f64>() as usize
         };
         let state = || format!("{} of {inputs}", counted());

@@ -114,7 +114,8 @@ impl Testbed {
     fn slots(&self, when: &str) -> (u64, u64, String) {
         let seen = self.fleet.report();
         let slots = |name: &str| seen[name].as_u64().unwrap_or(u64::MAX);
-        let (missed, doubled) = (slots("slots_missed"), slots("slots_doubled"));
+        let missed = slots("slots_missed");
+        let doubled = slots("slots_doubled");
         let scrapes = &seen["scrapes"];
         eprintln!("{when}: {scrapes} scrapes, {missed} slots missed, {doubled} doubled");
         let off = seen["off_grid"].as_array().cloned().unwrap_or_default();

@@ -1,4 +1,4 @@
-//! Tests that nodes find each other through a DNS server that goes down and changes its answers.
+//! Tests that nodes find each other through a DNS server that goes down and changes its responses.
 
 use std::net::Ipv4Addr;
 use std::path::{Path, PathBuf};
@@ -49,7 +49,11 @@ impl Server {
         command.args(["--local=/test/", "--local-ttl=0", "--log-facility=-"]);
         command.arg(format!("--listen-address={}", self.lan.address(SERVER)));
         command.arg(format!("--addn-hosts={}", file.display()));
-        command.args(services.iter().map(|one| format!("--srv-host={one}")));
+        command.args(
+            services
+                .iter()
+                .map(|service| format!("--srv-host={service}")),
+        );
         self.running = Some(Process::spawn("dnsmasq", &mut command));
     }
 
@@ -156,7 +160,8 @@ fn a_node_whose_join_name_resolves_late_founds_no_cluster() {
     };
     let [mut first, mut late] = [1, 2].map(|host| {
         lan.set_resolver(host, lan.address(SERVER).into()).unwrap();
-        let (name, place) = (format!("node-{host}"), Place::Host(Arc::clone(&lan), host));
+        let name = format!("node-{host}");
+        let place = Place::Host(Arc::clone(&lan), host);
         let config = "scrape_configs: []\n";
         Node::new(dir.path(), &name, config, &["--cluster.insecure"], place)
     });
@@ -165,13 +170,13 @@ fn a_node_whose_join_name_resolves_late_founds_no_cluster() {
         server.start(dir.path(), &[], &[]);
         late.spawn("dns+all.test");
         late.process().wait_for_log("a join address is not found");
-        // A node without a join address founds its cluster after 2 s.
+        // A node without a join address bootstraps its cluster after 2 s.
         std::thread::sleep(ROUNDS);
         assert_eq!(late.send("GET", "/-/ready", &[], "").status, 503);
         server.start(dir.path(), &[(lan.address(1), "all.test")], &[]);
         late.wait_ready();
         wait_members(&[&first, &late], 2);
-        assert!(!late.process().log().contains("cluster founded"));
+        assert!(!late.process().log().contains("cluster bootstrapped"));
         late.stop();
     }
 }

@@ -10,7 +10,9 @@ const KEPT: u64 = 12;
 
 #[test]
 fn targets_that_keep_their_labels_in_a_renamed_job_get_no_staleness_markers() {
-    let (dir, exporter, recorder) = (temp_dir(), Exporter::counting(), Recorder::start());
+    let dir = temp_dir();
+    let exporter = Exporter::counting();
+    let recorder = Recorder::start();
     let config = |name: &str, targets: u64| {
         let job = json!({
             "job_name": name,

@@ -50,7 +50,8 @@ fn slots(times: &[i64]) -> (i64, i64) {
     let phase_ms = phase_ms(times);
     let slot = |at: &i64| (at - phase_ms).div_euclid(INTERVAL_MS);
     let steps = times.windows(2).map(|pair| slot(&pair[1]) - slot(&pair[0]));
-    let (mut missed, mut doubled) = (0, 0);
+    let mut missed = 0;
+    let mut doubled = 0;
     for step in steps {
         missed += (step - 1).max(0);
         doubled += i64::from(step == 0);
@@ -103,7 +104,7 @@ fn replicas_go_on_when_a_node_dies() {
     node::wait_settled(&nodes[0]);
     let before = owners(&nodes[0]);
     assert_eq!(before.len(), 2 * TARGETS);
-    for ((instance, replica), owner) in before.iter().filter(|(one, _)| one.1 == "0") {
+    for ((instance, replica), owner) in before.iter().filter(|(key, _)| key.1 == "0") {
         let other = &before[&(instance.clone(), "1".to_owned())];
         assert_ne!(
             owner, other,
@@ -111,9 +112,9 @@ fn replicas_go_on_when_a_node_dies() {
         );
     }
     let instance = &before.keys().next().expect("there are targets").0;
-    let answer = nodes[0].command(&["owner", instance]).stdout;
+    let response = nodes[0].command(&["owner", instance]).stdout;
     for replica in ["replica 0 (of 2): ", "replica 1 (of 2): "] {
-        assert_contains(&answer, replica);
+        assert_contains(&response, replica);
     }
     let times = scrapes(&recorder);
     assert_eq!(times.len(), 2 * TARGETS);
@@ -124,7 +125,7 @@ fn replicas_go_on_when_a_node_dies() {
             "{replica:?} before the kill: {times:?}"
         );
     }
-    for ((instance, replica), first) in times.iter().filter(|(one, _)| one.1 == "0") {
+    for ((instance, replica), first) in times.iter().filter(|(key, _)| key.1 == "0") {
         let second = &times[&(instance.clone(), "1".to_owned())];
         let apart_ms = (phase_ms(second) - phase_ms(first)).rem_euclid(INTERVAL_MS);
         let off_ms = (apart_ms - INTERVAL_MS / 2).abs();
@@ -140,7 +141,8 @@ fn replicas_go_on_when_a_node_dies() {
     let taken_over_ms = killed_at.elapsed().as_millis() as i64;
     let missed_max = 1 + taken_over_ms / INTERVAL_MS;
     fleet.wait_rounds(8);
-    let (mut missed_of_dead, mut orphans) = (0, 0);
+    let mut missed_of_dead = 0;
+    let mut orphans = 0;
     for (replica, times) in &scrapes(&recorder) {
         let (missed, doubled) = slots(times);
         if before[replica] == "b" {

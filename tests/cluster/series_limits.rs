@@ -72,10 +72,10 @@ fn wait_scrapes(prometheus: &Prometheus, up: u8, count: u8) {
 /// How many series the receiver has, those that only got a staleness marker included.
 fn series_ever(prometheus: &Prometheus, matcher: &str) -> usize {
     let path = format!("/api/v1/series?match[]=%7B__name__=~%22{matcher}%22%7D");
-    let answer = http::get(prometheus.address, &path)
+    let response = http::get(prometheus.address, &path)
         .expect("Prometheus answers")
         .json();
-    answer["data"].as_array().expect("a list").len()
+    response["data"].as_array().expect("a list").len()
 }
 
 #[test]
@@ -90,7 +90,7 @@ fn admitted_series_outlast_a_kill_a_restart_while_down_and_moves() {
         false => body(0..10 + scrape.number),
     });
     let targets = exporter.static_configs(TARGETS, "n");
-    // After a start, the log must be read within half an interval.
+    // After a start, the WAL must be read within half an interval.
     let job = json!({
         "job_name": "shop",
         "scrape_interval": "3s",
@@ -100,10 +100,11 @@ fn admitted_series_outlast_a_kill_a_restart_while_down_and_moves() {
     let config = config(&prometheus, json!({"scrape_configs": [job]}));
     let dir = temp_dir();
     let mut nodes = node::on_loopback(dir.path(), &["a", "b"], &config, &[]);
-    let (first, both) = (node::addresses(&nodes[..1]), node::addresses(&nodes));
+    let first = node::addresses(&nodes[..1]);
+    let both = node::addresses(&nodes);
     nodes[0].start(&first);
     wait_scrapes(&prometheus, 1, 1);
-    // A kill may lose what is not in the log's files.
+    // A kill may lose what is not in the WAL's files.
     let syncs = || nodes[0].metric("ringscrape_wal_syncs_total", &[]);
     let least = syncs() + 2.0;
     wait::until_true("the log is written", LIMIT, || syncs() >= least);
@@ -197,10 +198,11 @@ fn admitted_series_get_their_places_back_after_all_nodes_were_down() {
     wait_scrapes(&prometheus, 1, 1);
     nodes[0].stop();
 
-    // The founder has no record of any target, and keeps half of them.
+    // The bootstrap node has no record of any target, and keeps half of them.
     is_flooding.store(true, Relaxed);
     nodes[1].start(&join);
-    let (known, all) = ("count(wait_sum{user=~'[0-2]'})", 3.0 * TARGETS as f64);
+    let known = "count(wait_sum{user=~'[0-2]'})";
+    let all = 3.0 * TARGETS as f64;
     wait_for(&prometheus, "count(wait_sum{user=~'1[7-9]'})", all);
     nodes[0].start(&join);
     wait_for(&prometheus, "count(wait_sum{user=~'1[7-9]'})", 0.0);

@@ -112,7 +112,9 @@ fn a_node_scrapes_borrowed_targets_until_its_peer_no_longer_finds_them() {
     node::wait_shared(&bed.nodes, TARGETS + 30);
     bed.wait_rounds(6);
     let instances = bed.nodes[1].instances().into_iter();
-    let last = instances.map(|it| it[1..].parse::<usize>().unwrap()).max();
+    let last = instances
+        .map(|instance| instance[1..].parse::<usize>().unwrap())
+        .max();
     assert!(last >= Some(TARGETS), "{last:?}");
     bed.wait_all_arrived();
     bed.discover(&["a"], 0..TARGETS, "old");
@@ -167,7 +169,7 @@ fn a_node_whose_discovery_never_answers_takes_no_share_of_the_job() {
         );
         bed.spawn(index);
     }
-    bed.wait_problem("c has no answer from the discovery of job fleet");
+    bed.wait_problem("c has no response from the discovery of job fleet");
     let is_member = || bed.nodes[2].send("GET", "/-/ready", &[], "").status == 200;
     wait::until_true("c has joined", LIMIT, is_member);
     bed.wait_rounds(1);
@@ -190,7 +192,7 @@ fn the_disks_of_nodes_that_leave_during_an_outage_can_be_thrown_away() {
     }
     let adopted = |bed: &Bed| bed.nodes[0].metric("ringscrape_cluster_adopted_logs", &[]);
     assert_eq!(adopted(&bed), 2.0);
-    // The last node keeps the write-ahead logs that it took over from the others, even across a
+    // The last node keeps the WALs that it took over from the others, even across a
     // restart. Its stop cancels the scrapes that are running, so only those are left out.
     let before = bed.scrapes();
     bed.wait_rounds(1);
@@ -463,7 +465,7 @@ fn a_node_in_a_crash_loop_counts_what_it_missed_and_gives_up_its_targets() {
                     + node.metric("ringscrape_takeover_missed_slots_total", &[])
             };
             wait::until_true("the gap is counted", LIMIT, || {
-                bed.nodes.iter().any(|one| counted(one) > 0.0)
+                bed.nodes.iter().any(|node| counted(node) > 0.0)
             });
         }
     }
@@ -530,6 +532,11 @@ fn a_node_whose_disk_hangs_after_its_last_record_still_stops() {
     let own = node::addresses(&nodes);
     nodes[0].start(&own);
     nodes[0].signal(libc::SIGTERM);
-    let has_ended = || (nodes[0].process().log()).contains("ringscrape: cannot write");
+    let has_ended = || {
+        nodes[0]
+            .process()
+            .log()
+            .contains("ringscrape: cannot write")
+    };
     wait::until_true("it gives up", LIMIT, has_ended);
 }

@@ -16,7 +16,8 @@ fn json(output: &Output) -> Value {
 #[test]
 fn a_plan_is_shown_then_made_then_there_is_nothing_to_do() {
     let node = Node::start(&["--config.enable-read-api"]);
-    let (a, b) = (with_job("a"), with_job("b"));
+    let a = with_job("a");
+    let b = with_job("b");
     let dir = node.files(
         "configs",
         &[("a.yml", &a), ("b.yaml", &b), ("notes.txt", "[")],
@@ -212,7 +213,8 @@ fn a_token_is_needed_where_there_are_some() {
 #[test]
 fn a_conflict_is_reported_and_nothing_is_changed() {
     let node = Node::start(&["--config.enable-read-api"]);
-    let (a, b) = (with_job("a"), with_job("b"));
+    let a = with_job("a");
+    let b = with_job("b");
     let dir = node.files("configs", &[("a.yml", &a), ("b.yml", &b)]);
     node.sync(&dir, &[]).expect(0);
     let address = node.running.address;
@@ -250,7 +252,7 @@ fn connection_and_usage_errors_have_their_own_exit_codes() {
     write_file(dir.path().join("a.yml"), with_job("a"));
     let address = format!("--address={}", ringscrape_tests::net::free_address());
     let sync = |flags: &[&str]| run(cli(&["config-sync", &address]).arg(dir.path()).args(flags));
-    sync(&[]).expect_message(3, "no answer from");
+    sync(&[]).expect_message(3, "no response from");
     sync(&["--nonsense"]).expect(2);
     // An empty `--managed-by` would delete the configurations that were created by hand.
     sync(&["--managed-by="]).expect(2);

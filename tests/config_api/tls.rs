@@ -206,8 +206,8 @@ fn clients_verify_the_server_certificate() {
     let without_ca = |address: &str| run(cli(&status).args(["--address", address]));
     without_ca(&node.address()).expect_message(3, "UnknownIssuer");
     without_ca(&format!("http://{}", node.running.address)).expect_message(1, "use https");
-    let answer = http::get(node.running.address, "/metrics").expect("an answer");
-    assert_eq!(answer.status, 400);
+    let response = http::get(node.running.address, "/metrics").expect("an answer");
+    assert_eq!(response.status, 400);
     let old = node.curl("/-/ready", None, &["--tls-max", "1.1"]);
     assert_eq!(old.0, 0, "{}", old.1);
     assert_eq!(node.curl("/-/ready", None, &["--tls-max", "1.2"]).0, 200);
@@ -317,7 +317,8 @@ fn users_have_passwords() {
             "{wrong}"
         );
     }
-    let (configs, config) = ("/agent/api/v1/configs", "/agent/api/v1/config/a");
+    let configs = "/agent/api/v1/configs";
+    let config = "/agent/api/v1/config/a";
     let token = ["-H", "Authorization: Bearer abc"];
     assert_eq!(node.curl(configs, None, &token).0, 200);
     assert_eq!(

@@ -4,8 +4,8 @@
 //! Each sample's value encodes its target and scrape number, so the receiver can tell which scrapes
 //! arrived and whether any arrived under another target's labels. No two targets expose the same
 //! series, so state wrongly reused between targets is detected. In every other round the receiver
-//! rejects writes for a while before the kill, so the pending samples exist only in the write-ahead
-//! log. A round ends with SIGKILL, SIGTERM, or SIGSTOP followed by SIGKILL; after SIGSTOP and
+//! rejects writes for a while before the kill, so the pending samples exist only in the
+//! WAL. A round ends with SIGKILL, SIGTERM, or SIGSTOP followed by SIGKILL; after SIGSTOP and
 //! SIGCONT the same process continues.
 //!
 //! Set `RINGSCRAPE_TEST_KILLS=200` to run more rounds than the default.
@@ -61,7 +61,7 @@ struct Interruption {
     to: Instant,
     /// Work that was done at least this long before the interruption must be on disk.
     before: Duration,
-    /// When the receiver began rejecting batches. The saved send position in the log stays at the
+    /// When the receiver began rejecting batches. The saved send position in the WAL stays at the
     /// oldest rejected batch, so later batches are resent even if they were accepted.
     held_since: Option<Instant>,
 }
@@ -145,7 +145,10 @@ fn synced_samples_survive_kills() {
     let samples = recorder.samples("w");
     let order = Order::of(&samples);
     let (late, earliest) = repeated_without_cause(&order, &recorder.arrivals("w"), &interruptions);
-    let signals: Vec<Signal> = interruptions.iter().map(|one| one.signal).collect();
+    let signals: Vec<Signal> = interruptions
+        .iter()
+        .map(|interruption| interruption.signal)
+        .collect();
     eprintln!(
         "{signals:?}\n{} of {served} scrapes required; {} of {} samples repeated, first sent at \
          most {earliest:?} before a kill or the refusals",
@@ -206,9 +209,11 @@ fn repeated_without_cause(
         let request = arrivals.partition_point(|(_, samples)| *samples <= place);
         arrivals[request].0
     };
-    let (mut without, mut longest) = (Vec::new(), Duration::ZERO);
+    let mut without = Vec::new();
+    let mut longest = Duration::ZERO;
     for (first, again) in &order.again {
-        let (first, again) = (arrival(*first), arrival(*again));
+        let first = arrival(*first);
+        let again = arrival(*again);
         match interruptions
             .iter()
             .find(|interruption| interruption.repeats(first, again))
@@ -223,7 +228,13 @@ fn repeated_without_cause(
                     .filter(|interruption| (first..=again).contains(&interruption.to));
                 let since = |time: Instant| time.saturating_duration_since(first);
                 let between: Vec<_> = between
-                    .map(|one| (one.signal, since(one.from), one.held_since.map(since)))
+                    .map(|interruption| {
+                        (
+                            interruption.signal,
+                            since(interruption.from),
+                            interruption.held_since.map(since),
+                        )
+                    })
                     .collect();
                 let after = again - first;
                 without.push(format!(
@@ -268,7 +279,8 @@ struct Setup {
 
 impl Setup {
     fn new(engine: Engine) -> Self {
-        let (exporter, recorder) = (exporter(), Recorder::start());
+        let exporter = exporter();
+        let recorder = Recorder::start();
         Self {
             engine,
             dir: temp_dir(),
@@ -300,7 +312,8 @@ impl Setup {
     fn wait_for(&self, required: &[Served]) {
         let lost = || self.recorder.with("w", |all| missing(required, all));
         let state = || {
-            let (lost, failed) = (lost(), self.recorder.count("w", is_down));
+            let lost = lost();
+            let failed = self.recorder.count("w", is_down);
             format!("lost, as target and number: {lost:?}; {failed} scrapes reported up=0")
         };
         wait::until("all required scrapes arrive", LIMIT, state, || {
@@ -314,7 +327,11 @@ impl Setup {
 /// The scrapes whose samples must arrive: all so far, except those an interruption may have lost.
 fn required_scrapes(exporter: &Exporter, interruptions: &[Interruption]) -> Vec<Served> {
     let mut scrapes = exporter.served();
-    scrapes.retain(|scrape| !interruptions.iter().any(|one| one.excuses(scrape.at)));
+    scrapes.retain(|scrape| {
+        !interruptions
+            .iter()
+            .any(|interruption| interruption.excuses(scrape.at))
+    });
     scrapes
 }
 
@@ -346,7 +363,7 @@ fn missing(required: &[Served], samples: &[Sample]) -> Vec<(u64, u64)> {
             series.extend(sample.label("i"));
         }
     }
-    let failures = Vec::from_iter(samples.iter().filter(|one| is_down(one)));
+    let failures = Vec::from_iter(samples.iter().filter(|sample| is_down(sample)));
     let is_missing = |scrape: &&Served| {
         let series = arrived.get(&target_and_number(scrape));
         series.map_or(0, BTreeSet::len) < SERIES
@@ -363,7 +380,8 @@ fn is_down(sample: &Sample) -> bool {
 fn is_report_of(up: &Sample, scrape: &Served) -> bool {
     let began = UNIX_EPOCH + Duration::from_millis(up.timestamp_ms.unsigned_abs());
     let waited = (SystemTime::now() - scrape.at.elapsed()).duration_since(began);
-    up.label("t") == Some(&scrape.target.1[1..]) && waited.is_ok_and(|it| it.as_secs() == 0)
+    up.label("t") == Some(&scrape.target.1[1..])
+        && waited.is_ok_and(|duration| duration.as_secs() == 0)
 }
 
 fn target_and_number(scrape: &Served) -> (u64, u64) {
@@ -409,7 +427,8 @@ fn an_interruption_explains_only_losses_and_repeats_near_it() {
         to: from + ms(500),
         ..Interruption::new(signal, from, &[])
     };
-    let (kill, end) = (interruption(Signal::Kill), interruption(Signal::Terminate));
+    let kill = interruption(Signal::Kill);
+    let end = interruption(Signal::Terminate);
     assert!(kill.excuses(from - ms(1400)) && !kill.excuses(from - ms(1600)));
     assert!(end.excuses(from - ms(800)) && !end.excuses(from - ms(1000)));
     assert!(kill.excuses(from + ms(400)) && !kill.excuses(from + ms(600)));

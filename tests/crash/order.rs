@@ -76,7 +76,9 @@ fn losses_and_disorder_are_seen() {
         let order = Order::of(samples);
         (order.again, order.faults.len())
     };
-    let (a, b, c) = (sample(1, 1.0), sample(2, 2.0), sample(3, 3.0));
+    let a = sample(1, 1.0);
+    let b = sample(2, 2.0);
+    let c = sample(3, 3.0);
     assert_eq!(
         faults(&[a.clone(), b.clone(), a.clone(), b.clone(), c.clone()]),
         (vec![(0, 2), (1, 3)], 0)

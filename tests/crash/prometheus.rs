@@ -48,7 +48,9 @@ fn promql_finds_every_scrape_after_kill_9() {
     setup.config = configuration(&setup.exporter, &url, TARGETS);
 
     let mut running = setup.start(&[]);
-    let (mut interruptions, mut refused, mut extra) = (Vec::new(), 0.0, Vec::new());
+    let mut interruptions = Vec::new();
+    let mut refused = 0.0;
+    let mut extra = Vec::new();
     for _ in 0..KILLS {
         // Sleep for a random time, so that the kill hits an arbitrary moment.
         std::thread::sleep(Duration::from_millis(2500 + random.below(1000)));
@@ -66,7 +68,7 @@ fn promql_finds_every_scrape_after_kill_9() {
         let found = found(&receiver);
         let wanted = required.iter().map(target_and_number);
         wanted
-            .filter(|one| !found.contains(one))
+            .filter(|scrape| !found.contains(scrape))
             .collect::<Vec<_>>()
     };
     let state = || format!("not found: {:?}", missing());

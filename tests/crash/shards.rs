@@ -8,8 +8,8 @@ const UNDER_WAY: Duration = Duration::from_millis(300);
 /// How long the engine scrapes between restarts.
 const ROUND: Duration = Duration::from_secs(3);
 
-/// Counts the write-ahead logs on disk that were left by runs with a different shard count.
-fn former_logs(setup: &Setup) -> usize {
+/// Counts the WALs on disk that were left by runs with a different shard count.
+fn former_wals(setup: &Setup) -> usize {
     let entries = std::fs::read_dir(setup.dir.path().join("data/wal"));
     let names = entries
         .expect("cannot list the log")
@@ -24,7 +24,8 @@ fn another_number_of_shards_loses_nothing_and_keeps_order() {
         return;
     }
     let setup = Setup::new(engine);
-    let (exporter, recorder) = (&setup.exporter, &setup.recorder);
+    let exporter = &setup.exporter;
+    let recorder = &setup.recorder;
     let begin = |shards| setup.start(&[shards, "--remote.flush-deadline=1"]);
 
     // Let some samples through before the outage, so that the endpoints have saved send positions
@@ -46,7 +47,7 @@ fn another_number_of_shards_loses_nothing_and_keeps_order() {
     let kill = Interruption::new(Signal::Kill, from, &[]);
 
     let mut running = begin("--shards=4");
-    assert_eq!(former_logs(&setup), 2);
+    assert_eq!(former_wals(&setup), 2);
     std::thread::sleep(ROUND);
     recorder.set_unavailable(false);
 
@@ -54,7 +55,7 @@ fn another_number_of_shards_loses_nothing_and_keeps_order() {
     // Scrapes that are in flight at a stop are abandoned.
     required.retain(|scrape| scrape.at + UNDER_WAY < stop || scrape.at > stopped);
     setup.wait_for(&required);
-    wait::until_true("old logs are removed", LIMIT, || former_logs(&setup) == 0);
+    wait::until_true("old logs are removed", LIMIT, || former_wals(&setup) == 0);
     assert!(running.process.terminate(LIMIT).success());
 
     let order = recorder.with("w", Order::of);
@@ -70,7 +71,8 @@ fn a_stop_sends_what_other_shards_have_logged_before() {
         return;
     }
     let setup = Setup::new(engine);
-    let (exporter, recorder) = (&setup.exporter, &setup.recorder);
+    let exporter = &setup.exporter;
+    let recorder = &setup.recorder;
     recorder.set_unavailable(true);
 
     let mut running = setup.start(&["--shards=2", "--remote.flush-deadline=1"]);
@@ -101,5 +103,5 @@ fn a_stop_sends_what_other_shards_have_logged_before() {
     assert!(!required.is_empty());
     assert_eq!(missing(&required, &samples), []);
     assert_eq!(Order::of(&samples).faults.first(), None);
-    assert_eq!(former_logs(&setup), 0);
+    assert_eq!(former_wals(&setup), 0);
 }

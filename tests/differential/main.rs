@@ -77,7 +77,8 @@ fn unexplained(engine: Engine, expected: impl Fn(&Case) -> Vec<String>) -> Vec<S
     let mut report = Vec::new();
     for case in corpus() {
         let lines_of = |outcome| lines(&case, outcome, port);
-        let (left, right) = (lines_of(reference), lines_of(&outcome));
+        let left = lines_of(reference);
+        let right = lines_of(&outcome);
         assert!(
             !left.is_empty(),
             "{}: the reference sent nothing",

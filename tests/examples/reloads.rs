@@ -57,10 +57,10 @@ fn run(engine: Engine, count: u32) -> io::Result<()> {
         std::fs::rename(dir.path().join("new"), dir.path().join("targets.json"))
     };
     let mut running = Running::start(engine, dir.path(), &config("none"), &[]).ready();
-    let row = |step, figures| {
+    let row = |step, stats| {
         writeln!(
             io::stdout(),
-            "| {count} | {} | {step} | {figures} |",
+            "| {count} | {} | {step} | {stats} |",
             engine.name()
         )
     };
@@ -75,7 +75,8 @@ fn run(engine: Engine, count: u32) -> io::Result<()> {
 
 /// Waits until the process has `targets` targets, and returns the measurements as table cells.
 fn measure(running: &Running, targets: u32) -> String {
-    let (began, cpu_before) = (Instant::now(), running.process.cpu_seconds());
+    let began = Instant::now();
+    let cpu_before = running.process.cpu_seconds();
     let is_over = AtomicBool::new(false);
     let longest_wait = |path| {
         let mut longest = Duration::ZERO;

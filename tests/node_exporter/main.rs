@@ -122,7 +122,8 @@ fn every_sample_of_node_exporter_is_found_by_a_query() {
     );
 
     if engine == Engine::Ringscrape {
-        let (matched, parsed) = (after.0 - before.0, after.1 - before.1);
+        let matched = after.0 - before.0;
+        let parsed = after.1 - before.1;
         let share = matched / (matched + parsed);
         eprintln!(
             "matched share of samples on node exporter: {:.3} %",
@@ -222,9 +223,9 @@ fn same(one: f64, other: f64) -> bool {
 
 /// Every sample stored with exactly that timestamp.
 fn at(receiver: SocketAddr, time: i64) -> BTreeMap<Vec<String>, f64> {
-    let answer = instant(receiver, "{job=\"node\"}[500ms]", time);
+    let response = instant(receiver, "{job=\"node\"}[500ms]", time);
     let mut found = BTreeMap::new();
-    for series in answer.as_array().expect("a list of series") {
+    for series in response.as_array().expect("a list of series") {
         let mut labels: Vec<String> = series["metric"]
             .as_object()
             .expect("labels")
@@ -246,10 +247,10 @@ fn at(receiver: SocketAddr, time: i64) -> BTreeMap<Vec<String>, f64> {
 /// Timestamps (ms) and values of `up` over the last ten minutes.
 fn ups(receiver: SocketAddr) -> Vec<(i64, f64)> {
     let path = "/api/v1/query?query=up%7Bjob%3D%22node%22%7D%5B10m%5D";
-    let Ok(answer) = http::get(receiver, path) else {
+    let Ok(response) = http::get(receiver, path) else {
         return Vec::new();
     };
-    answer.json()["data"]["result"]
+    response.json()["data"]["result"]
         .get(0)
         .map(values)
         .unwrap_or_default()
@@ -259,13 +260,13 @@ fn ups(receiver: SocketAddr) -> Vec<(i64, f64)> {
 fn instant(receiver: SocketAddr, query: &str, time: i64) -> Value {
     let query: String = query.bytes().map(|byte| format!("%{byte:02X}")).collect();
     let time = format!("{}.{:03}", time / 1000, time % 1000);
-    let answer = http::get(
+    let response = http::get(
         receiver,
         &format!("/api/v1/query?query={query}&time={time}"),
     )
     .expect("the receiver answers queries");
-    assert_eq!(answer.status, 200, "{}", answer.text());
-    answer.json()["data"]["result"].clone()
+    assert_eq!(response.status, 200, "{}", response.text());
+    response.json()["data"]["result"].clone()
 }
 
 /// The only value of an instant query's result.

@@ -1,5 +1,5 @@
-//! Changes configurations on three nodes, and checks that all apply each change within 2 s and that
-//! each target has one owner.
+//! Changes configurations on three nodes, and checks that all apply each change and that each
+//! target has one owner.
 
 use std::net::SocketAddr;
 use std::time::{Duration, Instant};
@@ -53,7 +53,7 @@ fn is_effective(nodes: &[Running], name: &str, job: &str) -> Option<usize> {
     let applied = view["applied"].as_object()?;
     let revisions: Vec<_> = applied
         .values()
-        .map(|one| one["revision"].as_u64())
+        .map(|value| value["revision"].as_u64())
         .collect();
     let is_same = revisions.windows(2).all(|pair| pair[0] == pair[1]);
     let all = view["targets"] == TARGETS && view["jobs"][0] == job;
@@ -77,7 +77,7 @@ fn changes_take_effect_on_all_nodes_and_need_no_more_than_two_seconds() {
     let has_timed_out = |node: &Running| {
         node.process
             .log()
-            .contains("configurations has not answered")
+            .contains("configurations has not responded")
     };
     assert!(!nodes.iter().all(has_timed_out));
     let text = |job: &str, more: &str| config(target.address(), &receiver.url("/w"), job, more);
@@ -119,7 +119,9 @@ fn changes_take_effect_on_all_nodes_and_need_no_more_than_two_seconds() {
     receiver.set_unavailable(true);
     wait::until_true("every node shows the owner's error", LIMIT, || {
         let error = |node: &Running| Some(status(node.address, "a")?["receiver_error"].to_string());
-        (nodes.iter()).all(|node| error(node).is_some_and(|text| text.contains("503")))
+        nodes
+            .iter()
+            .all(|node| error(node).is_some_and(|text| text.contains("503")))
     });
     delete(&nodes[2], "a").expect(200);
     wait::until_true("it is gone from all nodes", LIMIT, || {

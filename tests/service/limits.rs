@@ -17,7 +17,8 @@ scraping_service: {enabled: true, kvstore: {store: local}}
 fn rules_that_multiply_text_fail_only_their_own_targets_and_series() {
     let exporter =
         Exporter::start(|_| Page::text("long{a=\"xxxxxxxxxx\"} 1\nshort 1\nunwanted 1\n"));
-    let (target, receiver) = (exporter.address(), Recorder::start());
+    let target = exporter.address();
+    let receiver = Recorder::start();
     let join = "{source_labels: [a, a, a, a, a, a, a, a, a, a], separator: '', target_label: a},";
     let rules = join.repeat(9);
     let text = format!(

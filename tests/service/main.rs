@@ -25,7 +25,7 @@ fn delete(node: &Running, name: &str) -> http::Response {
 /// The cluster-wide status of a configuration, as reported by the node at `address`.
 fn status(address: SocketAddr, name: &str) -> Option<Value> {
     let path = format!("/api/v1/cluster/configs?name={name}");
-    let answer = http::get(address, &path).ok()?;
-    let mut view = answer.json();
+    let response = http::get(address, &path).ok()?;
+    let mut view = response.json();
     view["data"]["configs"].as_array_mut()?.pop()
 }

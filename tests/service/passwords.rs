@@ -2,7 +2,7 @@
 
 use ringscrape_tests::engine::{Engine, Running};
 use ringscrape_tests::exporter::Exporter;
-use ringscrape_tests::recorder::{Answer, Recorder};
+use ringscrape_tests::recorder::{Recorder, ScriptedResponse};
 use ringscrape_tests::wait;
 
 use super::LIMIT;
@@ -12,8 +12,8 @@ fn the_backlog_goes_out_in_order_with_the_new_password() {
     let target = Exporter::counting();
     let receiver = Recorder::judging(|request| match request.header("authorization") {
         // The user `u` with the password `right`.
-        Some("Basic dTpyaWdodA==") => Answer::status(204),
-        _ => Answer::status(401),
+        Some("Basic dTpyaWdodA==") => ScriptedResponse::status(204),
+        _ => ScriptedResponse::status(401),
     });
     let config = |password: &str| {
         format!(

@@ -36,7 +36,8 @@ struct Site {
 impl Site {
     /// Starts three nodes at once, on a store that has configurations and lists a dead node.
     fn start() -> Option<Self> {
-        let (dir, lan) = (temp_dir(), Lan::or_skip(SERVERS + 1)?);
+        let dir = temp_dir();
+        let lan = Lan::or_skip(SERVERS + 1)?;
         let servers = Place::Host(lan.clone(), SERVERS);
         let etcd = Etcd::start_at(dir.path(), servers.clone())?;
         let fleet = Fleet::start(dir.path(), SIZE, &servers);
@@ -60,10 +61,8 @@ impl Site {
         let hosts = format!("{} etcd\n", self.lan.address(SERVERS));
         let written = self.lan.write_etc(host, "hosts", &hosts);
         written.expect("cannot write the namespace's hosts file");
-        let (file, place) = (
-            service_file("1m", "etcd:2379"),
-            Place::Host(self.lan.clone(), host),
-        );
+        let file = service_file("1m", "etcd:2379");
+        let place = Place::Host(self.lan.clone(), host);
         let mut node = Node::new(self.dir.path(), &format!("n{host}"), &file, &[], place);
         node.spawn_without_flags();
         node

@@ -51,7 +51,7 @@ fn wait_applied(nodes: &[Node], limit: Duration, name: &str, before: u64) -> u64
         let status = nodes[0].config_status(name)?;
         let applied = status["applied"].as_object()?;
         let first = applied.values().next()?["revision"].as_u64()?;
-        let are_equal = applied.values().all(|one| one["revision"] == first);
+        let are_equal = applied.values().all(|value| value["revision"] == first);
         (applied.len() == nodes.len() && are_equal && first > before).then_some(first)
     })
 }

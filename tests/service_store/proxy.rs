@@ -19,7 +19,8 @@ impl Proxy {
             is_cut: Arc::default(),
             open: Arc::default(),
         };
-        let (is_cut, open) = (proxy.is_cut.clone(), proxy.open.clone());
+        let is_cut = proxy.is_cut.clone();
+        let open = proxy.open.clone();
         thread::spawn(move || {
             for stream in listener.incoming().map_while(Result::ok) {
                 if !is_cut.load(SeqCst) {

@@ -74,7 +74,8 @@ impl Authority {
     }
 
     fn sign(&self, file: &str, subject: &str, names: &str, mut openssl: Command) -> Issued {
-        let (own, issued) = (self.issued(&self.name), self.issued(file));
+        let own = self.issued(&self.name);
+        let issued = self.issued(file);
         let request = self.directory.join(format!("{file}.csr"));
         run(Command::new("openssl")
             .arg("req")

@@ -157,7 +157,7 @@ impl Running {
         }
     }
 
-    /// Waits until `/-/ready` answers 200. Panics if the process ends first.
+    /// Waits until `/-/ready` returns 200. Panics if the process ends first.
     #[track_caller]
     pub fn wait_ready(&mut self) {
         let ready = || http::get(self.address, "/-/ready");
@@ -233,7 +233,7 @@ impl Running {
         });
     }
 
-    /// The text of `/metrics`. Panics if the engine does not answer in time.
+    /// The text of `/metrics`. Panics if the engine does not respond in time.
     #[track_caller]
     pub fn metrics(&self) -> String {
         metrics_page(|| self.get("/metrics"))
@@ -296,12 +296,8 @@ pub fn sum_of_metric(text: &str, name: &str, labels: &[&str]) -> f64 {
 }
 
 fn is_in_manual(metric: &str) -> bool {
-    let pages = [
-        include_str!("../../engine/docs/metrics.md"),
-        include_str!("../../engine/docs/discovery-kinds.md"),
-    ];
     let row = format!("\n| `{metric}` |");
-    pages.iter().any(|page| page.contains(&row))
+    include_str!("../../engine/docs/metrics.md").contains(&row)
 }
 
 /// The path of the `ringscrape` binary that belongs to these tests.

@@ -74,8 +74,8 @@ impl Etcd {
     /// Compacts the history up to the current revision.
     pub fn compact(&self) {
         let ask = |path: &str, body: &str| {
-            let answer = http::send(self.address, "POST", path, &[], body);
-            answer.expect("etcd answers").expect(200).json()
+            let response = http::send(self.address, "POST", path, &[], body);
+            response.expect("etcd answers").expect(200).json()
         };
         let now = ask("/v3/kv/range", r#"{"key":"YQ=="}"#);
         let revision = now["header"]["revision"].as_str().expect("a revision");

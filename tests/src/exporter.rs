@@ -54,7 +54,7 @@ pub enum Fault {
     Delay(Duration),
     /// No response; the connection stays open until the client gives up.
     Hang,
-    /// The connection is closed without an answer.
+    /// The connection is closed without a response.
     CloseBefore,
     /// Announces the full Content-Length, but closes after this many body bytes.
     CloseAfter(usize),
@@ -144,7 +144,9 @@ impl Exporter {
         let log = Arc::new(Mutex::new(Log::default()));
         let bytes = Arc::new(AtomicU64::new(0));
         let done = Arc::new(AtomicBool::new(false));
-        let (seen, sent, over) = (Arc::clone(&log), Arc::clone(&bytes), Arc::clone(&done));
+        let seen = Arc::clone(&log);
+        let sent = Arc::clone(&bytes);
+        let over = Arc::clone(&done);
         let server = Server::start(hosts, port, move |request, stream| {
             let number = {
                 let mut log = seen.lock().map_err(|_| io::Error::other("poisoned"))?;
@@ -326,7 +328,8 @@ fn deliver(
             gzip.write_all(&piece)?;
             gzip.flush()?;
             let (header, blocks) = gzip.get_ref().split_at(10);
-            let (mut piece_crc, mut crc) = (flate2::Crc::new(), flate2::Crc::new());
+            let mut piece_crc = flate2::Crc::new();
+            let mut crc = flate2::Crc::new();
             piece_crc.update(&piece);
             let mut out = Counted { stream, sent };
             out.write_all(header)?;

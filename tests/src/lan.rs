@@ -81,7 +81,8 @@ impl Lan {
             lan.names.push(name.clone());
             devices.push(lan.within(host, || open_device(&name, host))??);
         }
-        let (paths, ended) = (Arc::clone(&lan.paths), Arc::clone(&lan.ended));
+        let paths = Arc::clone(&lan.paths);
+        let ended = Arc::clone(&lan.ended);
         let thread = std::thread::Builder::new()
             .name("lan".into())
             .spawn(move || pass_packets(devices, &paths, &ended))?;

@@ -53,8 +53,8 @@ impl Tool {
     }
 
     fn get(&self, path: &str) -> Value {
-        let answer = self.place.get(self.address, path);
-        answer.expect("the load tool answers").json()
+        let response = self.place.get(self.address, path);
+        response.expect("the load tool answers").json()
     }
 }
 

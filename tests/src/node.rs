@@ -78,8 +78,10 @@ impl Node {
 
     /// Starts the node without waiting. `join` is the value of `--cluster.join-addresses`.
     pub fn spawn(&mut self, join: &str) {
-        let mut command =
-            (self.program.as_ref()).map_or_else(|| self.place.command(), Command::new);
+        let mut command = self
+            .program
+            .as_ref()
+            .map_or_else(|| self.place.command(), Command::new);
         command.current_dir(&self.dir);
         command.args(["run", "--config.file=config.yml", "--storage.path=data"]);
         command.arg(format!("--web.listen-address={}", self.web));
@@ -117,7 +119,7 @@ impl Node {
         self.running = Some(Process::spawn(&self.name, &mut command));
     }
 
-    /// Waits until `/-/ready` answers 200.
+    /// Waits until `/-/ready` returns 200.
     pub fn wait_ready(&mut self) {
         let process = self.running.as_mut().expect("the node runs");
         process.wait_serving(|| self.place.get(self.web, "/-/ready"));
@@ -183,15 +185,16 @@ impl Node {
     pub fn revisions(&self) -> Option<(BTreeMap<String, u64>, bool)> {
         let path = "/agent/api/v1/configs?details=true&stale=true&limit=10000";
         let data = self.get(path)?.json()["data"].take();
-        let item = |one: &Value| Some((one["name"].as_str()?.into(), one["revision"].as_u64()?));
+        let item =
+            |value: &Value| Some((value["name"].as_str()?.into(), value["revision"].as_u64()?));
         let items = data["items"].as_array()?.iter().filter_map(item);
         Some((items.collect(), data["store_error"].is_null()))
     }
 
     /// The cluster-wide status of a stored configuration.
     pub fn config_status(&self, name: &str) -> Option<Value> {
-        let answer = self.get(&format!("/api/v1/cluster/configs?name={name}"))?;
-        answer.json()["data"]["configs"].as_array_mut()?.pop()
+        let response = self.get(&format!("/api/v1/cluster/configs?name={name}"))?;
+        response.json()["data"]["configs"].as_array_mut()?.pop()
     }
 
     /// Runs `ringscrape cluster` against this node.
@@ -201,14 +204,14 @@ impl Node {
     }
 
     fn get(&self, path: &str) -> Option<Response> {
-        let answer = self.place.get(self.web, path).ok()?;
-        (answer.status == 200).then_some(answer)
+        let response = self.place.get(self.web, path).ok()?;
+        (response.status == 200).then_some(response)
     }
 
     /// The `instance` label of each target that this node scrapes.
     pub fn instances(&self) -> Vec<String> {
-        let answer = self.get("/api/v1/targets?state=active");
-        let json = answer.expect("the node lists its targets").json();
+        let response = self.get("/api/v1/targets?state=active");
+        let json = response.expect("the node lists its targets").json();
         let targets = json["data"]["activeTargets"].as_array().cloned();
         let instance = |target: Value| target["labels"]["instance"].as_str().map(str::to_owned);
         targets.into_iter().flatten().filter_map(instance).collect()
@@ -219,8 +222,8 @@ impl Node {
         let mut all = Vec::new();
         loop {
             let path = format!("/api/v1/cluster/targets?limit=1000&offset={}", all.len());
-            let answer = self.get(&path).expect("the node answers").json();
-            let page = answer["data"]["targets"]
+            let response = self.get(&path).expect("the node answers").json();
+            let page = response["data"]["targets"]
                 .as_array()
                 .cloned()
                 .unwrap_or_default();
@@ -245,7 +248,7 @@ impl Node {
     }
 
     /// Sums one of the node's own metrics, as [`sum_of_metric`] does. Panics if the node does not
-    /// run, or does not answer in time.
+    /// run, or does not respond in time.
     #[track_caller]
     pub fn metric(&self, name: &str, labels: &[&str]) -> f64 {
         assert!(self.running.is_some(), "{} does not run", self.name);
@@ -272,7 +275,7 @@ pub fn wait_shared<'a>(nodes: impl IntoIterator<Item = &'a Node>, targets: usize
     let running: Vec<&Node> = nodes.into_iter().filter(|n| n.running.is_some()).collect();
     let shares = || -> Vec<u64> { running.iter().map(|node| node.targets()).collect() };
     let state = || {
-        let status = |node: &&Node| node.get("/metrics").map_or(0, |answer| answer.status);
+        let status = |node: &&Node| node.get("/metrics").map_or(0, |response| response.status);
         let statuses = Vec::from_iter(running.iter().map(status));
         format!("{:?} of {targets}; /metrics answers {statuses:?}", shares())
     };

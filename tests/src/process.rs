@@ -87,7 +87,7 @@ impl Process {
     pub fn wait_serving(&mut self, request: impl Fn() -> std::io::Result<Response>) {
         wait::until_true(&format!("{} is ready", self.name), LIMIT, || {
             assert!(self.is_alive(), "{} has ended", self.name);
-            request().is_ok_and(|answer| answer.status == 200)
+            request().is_ok_and(|response| response.status == 200)
         });
     }
 

@@ -74,10 +74,10 @@ impl Prometheus {
     /// respond.
     pub fn samples(&self, query: &str) -> Vec<(Value, f64)> {
         let query: String = query.bytes().map(|byte| format!("%{byte:02X}")).collect();
-        let answer = http::get(self.address, &format!("/api/v1/query?query={query}"));
-        let answer = answer.map(|answer| answer.json()).unwrap_or_default();
+        let response = http::get(self.address, &format!("/api/v1/query?query={query}"));
+        let response = response.map(|response| response.json()).unwrap_or_default();
         let mut samples = Vec::new();
-        for series in answer["data"]["result"].as_array().into_iter().flatten() {
+        for series in response["data"]["result"].as_array().into_iter().flatten() {
             let range = series["values"].as_array().into_iter().flatten();
             for sample in range.chain(series.get("value")) {
                 let value = sample[1].as_str().and_then(|text| text.parse().ok());

@@ -53,8 +53,8 @@ impl Sample {
 
 /// A scripted response to a remote-write request.
 #[derive(Debug, Clone)]
-pub struct Answer {
-    /// Status code; only 2xx answers record the samples.
+pub struct ScriptedResponse {
+    /// Status code; only 2xx responses record the samples.
     pub status: u16,
     /// How long to wait before responding.
     pub delay: Duration,
@@ -64,7 +64,7 @@ pub struct Answer {
     pub body: String,
 }
 
-impl Answer {
+impl ScriptedResponse {
     /// An immediate response with this status and an empty body.
     pub fn status(status: u16) -> Self {
         Self {
@@ -105,29 +105,32 @@ pub struct Recorder {
 impl Recorder {
     /// Starts a receiver that accepts every request with 204.
     pub fn start() -> Self {
-        Self::scripted(|_| Answer::status(204))
+        Self::scripted(|_| ScriptedResponse::status(204))
     }
 
     /// Starts a receiver that calls `script` with the request number (from 1) to choose each
     /// response.
-    pub fn scripted(script: impl Fn(u64) -> Answer + Send + Sync + 'static) -> Self {
+    pub fn scripted(script: impl Fn(u64) -> ScriptedResponse + Send + Sync + 'static) -> Self {
         Self::scripted_on(0, script)
     }
 
     /// Starts a receiver that calls `script` with the request to choose each response.
-    pub fn judging(script: impl Fn(&Request) -> Answer + Send + Sync + 'static) -> Self {
+    pub fn judging(script: impl Fn(&Request) -> ScriptedResponse + Send + Sync + 'static) -> Self {
         Self::start_on(0, move |_, request| script(request))
     }
 
     /// Starts a receiver on `port` that calls `script` with the request number (from 1) to choose
     /// each response.
-    pub fn scripted_on(port: u16, script: impl Fn(u64) -> Answer + Send + Sync + 'static) -> Self {
+    pub fn scripted_on(
+        port: u16,
+        script: impl Fn(u64) -> ScriptedResponse + Send + Sync + 'static,
+    ) -> Self {
         Self::start_on(port, move |number, _| script(number))
     }
 
     fn start_on(
         port: u16,
-        script: impl Fn(u64, &Request) -> Answer + Send + Sync + 'static,
+        script: impl Fn(u64, &Request) -> ScriptedResponse + Send + Sync + 'static,
     ) -> Self {
         let state = Arc::new(Mutex::new(State::default()));
         let shared = Arc::clone(&state);
@@ -139,7 +142,7 @@ impl Recorder {
                 (state.requests, state.is_unavailable)
             };
             let reply = match is_unavailable {
-                true => Answer::status(503),
+                true => ScriptedResponse::status(503),
                 false => script(number, request),
             };
             if !reply.delay.is_zero() {
@@ -319,7 +322,7 @@ impl State {
             series
                 .histograms
                 .into_iter()
-                .map(|one| (Arc::clone(&labels), one)),
+                .map(|histogram| (Arc::clone(&labels), histogram)),
         );
         let list = self.by_path.entry(path.to_owned()).or_default();
         for (value_bits, timestamp_ms) in series.samples {

@@ -34,7 +34,7 @@ fn findings_table_and_exit_codes_are_those_of_promtool() {
     let Some(promtool) = debian::program("promtool", "prometheus") else {
         return;
     };
-    let both = |flags, body| [ringscrape(), &promtool].map(|one| check(one, flags, body));
+    let both = |flags, body| [ringscrape(), &promtool].map(|path| check(path, flags, body));
     let [ours, theirs] = both(&[], WITH_FINDINGS);
     assert_eq!(ours, theirs);
     assert_eq!(ours.0, Some(3));

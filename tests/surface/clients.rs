@@ -125,7 +125,7 @@ struct Agent<'a> {
 impl Agent<'_> {
     fn get(&self, path: &str) -> String {
         http::get(self.address, path)
-            .map(|answer| answer.text())
+            .map(|response| response.text())
             .unwrap_or_default()
     }
 
@@ -137,7 +137,7 @@ impl Agent<'_> {
                 .as_array()
                 .into_iter()
                 .flatten();
-            let own = all.filter(|one| one["name"] == name || name.is_empty());
+            let own = all.filter(|value| value["name"] == name || name.is_empty());
             own.map(Value::to_string).collect::<String>()
         };
         wait::until(&format!("{name} shows {text:?}"), LIMIT, shown, || {

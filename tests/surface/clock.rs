@@ -7,7 +7,7 @@ use ringscrape_tests::clock::{FakeClock, is_true_time, wait_for_step_of_an_hour}
 use ringscrape_tests::engine::Running;
 use ringscrape_tests::exporter::{Exporter, Page};
 use ringscrape_tests::files::temp_dir;
-use ringscrape_tests::recorder::{Answer, Recorder, Sample};
+use ringscrape_tests::recorder::{Recorder, Sample, ScriptedResponse};
 
 use crate::{one_job, ringscrape};
 
@@ -39,8 +39,8 @@ fn after_a_large_step_back_scrapes_have_the_true_time_and_refusals_are_counted()
     let is_refusing = Arc::new(AtomicBool::new(false));
     let refusing = is_refusing.clone();
     let recorder = Recorder::judging(move |_| match refusing.load(Relaxed) {
-        true => Answer::status(400).with_body("out of order sample"),
-        false => Answer::status(204),
+        true => ScriptedResponse::status(400).with_body("out of order sample"),
+        false => ScriptedResponse::status(204),
     });
     let Some(running) = start(&clock, &exporter, &recorder) else {
         return;
@@ -49,7 +49,7 @@ fn after_a_large_step_back_scrapes_have_the_true_time_and_refusals_are_counted()
     is_corrected.store(true, Relaxed);
     clock.set(0);
     for name in ["x", "stamped"] {
-        let is_fresh = |one: &Sample| one.name() == name && is_true_time(one.timestamp_ms);
+        let is_fresh = |sample: &Sample| sample.name() == name && is_true_time(sample.timestamp_ms);
         recorder.wait_for("w", 3, is_fresh);
     }
     wait_for_step_of_an_hour(&running.process);
@@ -66,18 +66,19 @@ fn after_a_small_step_back_samples_stay_in_order() {
     let Some(clock) = FakeClock::new(&dir.path().join("clock"), 0) else {
         return;
     };
-    let (exporter, recorder) = (Exporter::counting(), Recorder::start());
+    let exporter = Exporter::counting();
+    let recorder = Recorder::start();
     let Some(running) = start(&clock, &exporter, &recorder) else {
         return;
     };
     clock.set(-12);
     let scrapes = exporter.scrapes() as f64;
     running.process.wait_for_line(&["set back", "waits until"]);
-    recorder.wait_for("w", 2, |one| {
-        one.name() == "x" && one.value() > scrapes + 1.0
+    recorder.wait_for("w", 2, |sample| {
+        sample.name() == "x" && sample.value() > scrapes + 1.0
     });
     let samples = recorder.samples("w");
-    let up = samples.iter().filter(|one| one.name() == "up");
-    let times = Vec::from_iter(up.map(|one| one.timestamp_ms));
+    let up = samples.iter().filter(|sample| sample.name() == "up");
+    let times = Vec::from_iter(up.map(|sample| sample.timestamp_ms));
     assert!(times.is_sorted_by(|a, b| a < b), "{times:?}");
 }

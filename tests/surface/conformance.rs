@@ -111,7 +111,7 @@ fn the_version_is_2_0_0_and_to_receivers_of_1_0_it_is_0_1_0() {
         plain && seen.request.header("content-encoding") == Some("snappy")
     });
     let versions: Vec<_> = snappy.map(|seen| seen.request.header(VERSION)).collect();
-    assert!(versions.len() > 3 && versions.iter().all(|it| *it == Some("0.1.0")));
+    assert!(versions.len() > 3 && versions.iter().all(|version| *version == Some("0.1.0")));
     assert_eq!(first.seen[0].status, 415, "2.0 was offered first");
 }
 
@@ -193,7 +193,8 @@ fn retries_back_off() {
                 pair[1] - pair[0] >= Duration::from_millis(pause_ms),
                 "{times:?}"
             );
-            (pause_ms, repeated) = (pause_ms * 2, repeated + 1);
+            pause_ms *= 2;
+            repeated += 1;
         }
     }
     assert!(repeated >= FAILURES);

@@ -108,17 +108,15 @@ fn relays_of_vmagent_and_alloy_go_on_taking_pushes() {
             scrape_timeout = "1s"
             forward_to = [prometheus.remote_write.scraped.receiver]
         }"#;
-    let (setup, flag) = (
-        Setup::new("m_a 1\n", &[("a.alloy", alloy)]),
-        crate::push::FLAG,
-    );
+    let setup = Setup::new("m_a 1\n", &[("a.alloy", alloy)]);
+    let flag = crate::push::FLAG;
     let vmagent = "vmagent -remoteWrite.url=http://RECEIVER/vmagent";
     let _relays = [vmagent, "alloy a.alloy"].map(|line| {
         let (config, notes) = setup.convert(line, 0);
         assert!(
             notes
                 .lines()
-                .any(|it| it.contains("run with") && it.contains(flag)),
+                .any(|line| line.contains("run with") && line.contains(flag)),
             "{notes}"
         );
         let relay = crate::push::start(&config, &[]);
@@ -133,7 +131,7 @@ fn relays_of_vmagent_and_alloy_go_on_taking_pushes() {
     assert!(
         !notes
             .lines()
-            .any(|it| it.contains("run with") && it.contains(flag)),
+            .any(|line| line.contains("run with") && line.contains(flag)),
         "{notes}"
     );
 }

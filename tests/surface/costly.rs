@@ -1,4 +1,4 @@
-//! Sends requests that are costly to answer, and checks that they hold up no scrape and no probe.
+//! Sends requests that are costly to serve, and checks that they hold up no scrape and no probe.
 
 mod requests;
 
@@ -40,7 +40,7 @@ fn large_target() -> Exporter {
 }
 
 /// Starts two nodes, and returns the owner of `large` first.
-fn cluster(dir: &Path, large: &Exporter, (more, targets): (&[Value], usize)) -> Vec<Node> {
+fn cluster(dir: &Path, large: &Exporter, more: &[Value], targets: usize) -> Vec<Node> {
     let job = json!({"job_name": "large", "static_configs": [{"targets": [large.address()]}]});
     let config = json!({
         "global": {"scrape_interval": "2s"},
@@ -57,8 +57,8 @@ fn cluster(dir: &Path, large: &Exporter, (more, targets): (&[Value], usize)) -> 
         node::wait_shared(&nodes, targets + 1);
     }
     let owner = wait::until_some("the large target is scraped", LIMIT, || {
-        let answer = nodes[0].send("GET", "/api/v1/target?target=job=large", &[], "");
-        let target = answer.json()["data"].take();
+        let response = nodes[0].send("GET", "/api/v1/target?target=job=large", &[], "");
+        let target = response.json()["data"].take();
         (target["last"]["results"][0] == true).then(|| target["owner"].clone())
     });
     nodes.sort_by_key(|node| owner != node.name);
@@ -91,9 +91,11 @@ fn assert_probes_pass(nodes: &[Node]) {
 #[test]
 fn expressions_run_on_helpers_and_end_when_the_caller_goes() {
     let Some(_) = ringscrape() else { return };
-    let (dir, large) = (temp_dir(), large_target());
-    let nodes = cluster(dir.path(), &large, (&[], 0));
-    let (owner, other) = (&nodes[0], &nodes[1]);
+    let dir = temp_dir();
+    let large = large_target();
+    let nodes = cluster(dir.path(), &large, &[], 0);
+    let owner = &nodes[0];
+    let other = &nodes[1];
     let all = other.send(
         "GET",
         &format!("{SERIES_OF_LARGE}&limit=9&match=%7Bn=~.999%7D"),
@@ -115,7 +117,7 @@ fn expressions_run_on_helpers_and_end_when_the_caller_goes() {
         )
     };
     let post = |path, body: String| Request::new("POST", path, &body);
-    let used = || helpers(owner).iter().map(|one| one.1).sum::<u64>();
+    let used = || helpers(owner).iter().map(|helper| helper.1).sum::<u64>();
     for (asked, request) in [
         (owner, series(selector(8, slow_to_match))),
         (other, series(selector(8, slow_to_match))),
@@ -126,7 +128,8 @@ fn expressions_run_on_helpers_and_end_when_the_caller_goes() {
         ),
         (owner, post("/agent/api/v1/configs", batch(50))),
     ] {
-        let (name, mut least) = (request.name(), used());
+        let name = request.name();
+        let mut least = used();
         let client = request.send(asked.web);
         wait::until_true(&format!("a helper works on {name}"), LIMIT, || {
             // The sum falls when an idle helper ends.
@@ -138,7 +141,7 @@ fn expressions_run_on_helpers_and_end_when_the_caller_goes() {
         drop(client);
         wait::until_true(&format!("{name} ends"), 4 * LIMIT, || {
             assert!(used() < before + 250, "{name} goes on without its caller");
-            !helpers(owner).iter().any(|one| one.0)
+            !helpers(owner).iter().any(|helper| helper.0)
         });
     }
     let _client = series(selector(32, slow_to_match)).send(owner.web);
@@ -181,30 +184,32 @@ fn expressions_beyond_the_limits_are_refused() {
     refused("GET", &labels, "", "more than 256 labels");
 }
 
-/// Waits for the answer, which must not refuse the request as invalid, or hangs up.
+/// Waits for the response, which must not refuse the request as invalid, or hangs up.
 fn ask(node: &Node, request: &Request, patience: Duration) {
-    let (mut client, mut answer) = (request.send(node.web), Vec::new());
+    let mut client = request.send(node.web);
+    let mut response = Vec::new();
     client.set_read_timeout(Some(patience)).expect("not zero");
-    if let Err(error) = client.read_to_end(&mut answer) {
+    if let Err(error) = client.read_to_end(&mut response) {
         return assert_eq!(error.kind(), ErrorKind::WouldBlock, "{}", request.name());
     }
-    let answer = String::from_utf8_lossy(&answer);
+    let response = String::from_utf8_lossy(&response);
     let is_allowed = match &*request.name() {
         // An agent has no samples to federate, so no request is valid.
-        "GET /federate" => answer.get(9..12) == Some("422"),
+        "GET /federate" => response.get(9..12) == Some("422"),
         _ => matches!(
-            answer.get(9..12),
+            response.get(9..12),
             Some("200" | "303" | "308" | "409" | "503")
         ),
     };
-    assert!(is_allowed, "{}: {answer:.900}", request.name());
+    assert!(is_allowed, "{}: {response:.900}", request.name());
 }
 
 #[test]
 #[ignore = "runs with --deep"]
 fn twenty_clients_with_the_costliest_requests_make_a_thousand_targets_miss_no_slot() {
     let Some(_) = ringscrape() else { return };
-    let (dir, large) = (temp_dir(), large_target());
+    let dir = temp_dir();
+    let large = large_target();
     let size = Size {
         targets: 1_000,
         series: 20,
@@ -219,7 +224,7 @@ fn twenty_clients_with_the_costliest_requests_make_a_thousand_targets_miss_no_sl
             {"source_labels": ["__address__"], "target_label": "id", "replacement": long},
         ],
     });
-    let nodes = cluster(dir.path(), &large, (&[job], size.targets));
+    let nodes = cluster(dir.path(), &large, &[job], size.targets);
     nodes[0].put("kept", "scrape_configs: []").expect(201);
     node::wait_converged(&nodes);
     fleet.wait_all_scraped();
@@ -244,7 +249,7 @@ fn twenty_clients_with_the_costliest_requests_make_a_thousand_targets_miss_no_sl
         let clients = Vec::from_iter((0..20).map(|_| scope.spawn(client)));
         wait::until_true("all requests are sent", 20 * LIMIT, || {
             assert_probes_pass(&nodes);
-            clients.iter().all(|one| one.is_finished())
+            clients.iter().all(|handle| handle.is_finished())
         });
     });
     fleet.wait_rounds(2);

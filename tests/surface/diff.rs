@@ -18,7 +18,8 @@ use serde_json::{Value, json};
 use crate::LIMIT;
 
 fn diff_text(config: &Value, flags: &str) -> Output {
-    let (dir, mut config) = (temp_dir(), config.clone());
+    let dir = temp_dir();
+    let mut config = config.clone();
     config["global"]["scrape_interval"] = json!("1m");
     config["global"]["scrape_timeout"] = json!("1m");
     write_file(dir.path().join("r.yml"), config.to_string());
@@ -83,8 +84,8 @@ fn finds_each_difference(receiver: SocketAddr) {
     others["scrape_configs"][0]["metrics_path"] = json!("/other");
     let _others = Running::start_temp(Engine::Agent, &others.to_string(), &[]);
     let has_others = || {
-        let answer = http::get(receiver, "/api/v1/query?query=other%7Bjob%3D%22shop%22%7D");
-        answer.is_ok_and(|answer| answer.text().contains("south"))
+        let response = http::get(receiver, "/api/v1/query?query=other%7Bjob%3D%22shop%22%7D");
+        response.is_ok_and(|response| response.text().contains("south"))
     };
     wait::until_true("the other agent's series arrive", LIMIT, has_others);
     let state = || diff(&old, "--ignore s").1.to_string();
@@ -152,7 +153,8 @@ fn differences_from_a_real_victoria_metrics_are_found() {
     let Some(program) = debian::program("victoria-metrics", "victoria-metrics") else {
         return;
     };
-    let (dir, address) = (temp_dir(), net::free_address());
+    let dir = temp_dir();
+    let address = net::free_address();
     let mut command = Command::new(program);
     command
         .args(["-search.latencyOffset=1s", "-search.disableCache"])
@@ -182,7 +184,8 @@ fn queries_have_the_credentials_of_the_endpoint_and_failures_say_what_to_do() {
     let refusing = Exporter::start(|scrape| {
         let header = |name| scrape.request.header(name).unwrap_or_default();
         let mut page = Page::error(403);
-        let (path, tenant) = (scrape.request.path(), header("x-scope-orgid"));
+        let path = scrape.request.path();
+        let tenant = header("x-scope-orgid");
         page.body = format!("{path} {tenant} [{}]", header("authorization")).into();
         page
     });
@@ -284,19 +287,21 @@ fn ten_thousand_targets_flood_neither_targets_nor_receiver() {
     let Some(prometheus) = Prometheus::start(&[]) else {
         return;
     };
-    let (scrapes, queries) = (Arc::new(Load::default()), Arc::new(Load::default()));
+    let scrapes = Arc::new(Load::default());
+    let queries = Arc::new(Load::default());
     let page: String = (0..5).map(|n| format!("m{{n=\"{n}\"}} 1\n")).collect();
     let load = scrapes.clone();
     let exporter = Exporter::start(move |_| {
         load.during(|| std::thread::sleep(std::time::Duration::from_millis(2)));
         Page::text(page.clone())
     });
-    let (load, address) = (queries.clone(), prometheus.address);
+    let load = queries.clone();
+    let address = prometheus.address;
     let proxy = Server::start(&[address.ip()], 0, move |request, stream| {
         let form = [("content-type", "application/x-www-form-urlencoded")];
         let body = String::from_utf8_lossy(&request.body);
-        let answer = load.during(|| http::send(address, "POST", request.path(), &form, &body))?;
-        server::answer(stream, answer.status, &[], &answer.body)
+        let response = load.during(|| http::send(address, "POST", request.path(), &form, &body))?;
+        server::answer(stream, response.status, &[], &response.body)
     });
     let mut fleet = job("fleet", &exporter);
     fleet["static_configs"] = exporter.static_configs(TARGETS as u64, "instance");

@@ -15,7 +15,8 @@ use crate::{LIMIT, ringscrape};
 #[test]
 fn discovered_targets_are_scraped_and_stay_while_their_registry_fails() {
     let Some(engine) = ringscrape() else { return };
-    let (exporter, recorder) = (Exporter::start(|_| Page::text("x 1\n")), Recorder::start());
+    let exporter = Exporter::start(|_| Page::text("x 1\n"));
+    let recorder = Recorder::start();
     let instances = json!([{"Node": {"Address": "127.0.0.1"},
         "Service": {"Port": exporter.address().port()}}]);
     let is_broken = Arc::new(AtomicBool::new(false));
@@ -58,7 +59,8 @@ fn discovered_targets_are_scraped_and_stay_while_their_registry_fails() {
 #[test]
 fn a_reload_of_sources_and_rules_together_leaves_no_gap_and_scrapes_nothing_else() {
     let Some(engine) = ringscrape() else { return };
-    let (exporter, recorder) = (Exporter::start(|_| Page::text("x 1\n")), Recorder::start());
+    let exporter = Exporter::start(|_| Page::text("x 1\n"));
+    let recorder = Recorder::start();
     let address = exporter.address().to_string();
     let group = |labels| json!({"targets": [address], "labels": labels});
     let old_groups = json!([

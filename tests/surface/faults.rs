@@ -41,7 +41,7 @@ enum Fate {
     Closed(bool),
     /// Accepted, or answered with 400 if the request contains the series that the receiver always
     /// rejects.
-    Answered,
+    Responded,
 }
 
 /// Of 100 requests, 20 get status 500, 10 get 429, 5 time out and 5 are closed.
@@ -55,7 +55,7 @@ fn fate(number: u64) -> Fate {
         20..30 => Fate::Limited,
         30..35 => Fate::Late(taken),
         35..40 => Fate::Closed(taken),
-        _ => Fate::Answered,
+        _ => Fate::Responded,
     }
 }
 
@@ -102,7 +102,7 @@ fn receiver(stored: Arc<Mutex<Stored>>) -> Server {
         *lock()?.fates.entry(fate).or_default() += 1;
         let poisoned = series
             .iter()
-            .any(|one| label(&one.labels, "__name__") == POISON);
+            .any(|series| label(&series.labels, "__name__") == POISON);
         match fate {
             Fate::Fails => answer(stream, 500, &[], b"on purpose"),
             Fate::Limited => answer(stream, 429, &[("Retry-After", "1")], b"slowly"),
@@ -115,11 +115,11 @@ fn receiver(stored: Arc<Mutex<Stored>>) -> Server {
                 }
                 Ok(After::Close)
             }
-            Fate::Answered if poisoned => {
+            Fate::Responded if poisoned => {
                 lock()?.refused += 1;
                 answer(stream, 400, &[], b"a label of poison is not liked")
             }
-            Fate::Answered => {
+            Fate::Responded => {
                 lock()?.take(series, true);
                 answer(stream, 204, &[], b"")
             }

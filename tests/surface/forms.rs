@@ -184,10 +184,10 @@ fn write_forms(dir: &Path, address: &str) -> (String, BTreeMap<String, String>) 
 /// The targets by job.
 fn targets(running: &Running) -> BTreeMap<String, BTreeSet<String>> {
     let mut found = BTreeMap::<String, BTreeSet<String>>::new();
-    let Ok(answer) = running.get("/api/v1/targets") else {
+    let Ok(response) = running.get("/api/v1/targets") else {
         return found;
     };
-    for target in answer.json()["data"]["activeTargets"]
+    for target in response.json()["data"]["activeTargets"]
         .as_array()
         .into_iter()
         .flatten()
@@ -209,7 +209,8 @@ fn every_way_of_writing_gives_the_targets_that_prometheus_finds() {
     let (config, forms) = write_forms(dir.path(), &net::free_address().to_string());
     assert!(forms.len() >= 400, "{} forms", forms.len());
     let start = |engine, (how, save): &Saving| {
-        let (file, storage) = (dir.path().join(how), temp_dir());
+        let file = dir.path().join(how);
+        let storage = temp_dir();
         write_file(&file, save(&config));
         let running =
             Running::start_on(engine, storage.path(), &file, net::free_address(), &[]).ready();
@@ -226,7 +227,8 @@ fn every_way_of_writing_gives_the_targets_that_prometheus_finds() {
             let found = targets(&running);
             let mut text = String::new();
             for (job, form) in &forms {
-                let (found, expected) = (found.get(job), expected.get(job));
+                let found = found.get(job);
+                let expected = expected.get(job);
                 if found != expected {
                     let _ = writeln!(text, "{form:?} gives {found:?}, not {expected:?}");
                 }

@@ -67,7 +67,7 @@ fn static_mode_runs_as_it_is_and_converted() {
             let samples = receiver.samples(path);
             let labels = samples
                 .iter()
-                .map(|one| ["job", "side", "_agent_instance"].map(|name| one.label(name)));
+                .map(|sample| ["job", "side", "_agent_instance"].map(|name| sample.label(name)));
             assert_eq!(
                 BTreeSet::from_iter(labels),
                 [[Some("till"), side, None]].into()

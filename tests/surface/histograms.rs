@@ -223,7 +223,8 @@ fn promql_finds_quantiles_of_native_histograms() {
     // Of the 100 observations, 10 are below zero, 10 at zero, 20 up to 2^(-3/8), and the next 30
     // between 2^(-2/8) and 2^(-1/8).
     let median = query("histogram_quantile(0.5, h_native)");
-    let (low, high) = (2_f64.powf(-0.25), 2_f64.powf(-0.125));
+    let low = 2_f64.powf(-0.25);
+    let high = 2_f64.powf(-0.125);
     assert!(
         median.is_some_and(|median| median > low && median < high),
         "{median:?}"

@@ -15,7 +15,7 @@ use ringscrape_tests::files::write_file;
 use ringscrape_tests::isolation::{isolated, shell, try_shell};
 use ringscrape_tests::node::{self, Node};
 use ringscrape_tests::prometheus::Prometheus;
-use ringscrape_tests::recorder::{Answer, Recorder};
+use ringscrape_tests::recorder::{Recorder, ScriptedResponse};
 use ringscrape_tests::{debian, wait};
 use serde_json::json;
 
@@ -41,15 +41,16 @@ fn scaled_rules() -> String {
     rules.replace("< 600", &format!("< {}", 10 * minute_s()))
 }
 
-/// Posts a request of remote write, and returns the answer.
-fn forward(to: SocketAddr, body: &[u8]) -> Option<Answer> {
-    let (mut stream, mut answer) = (TcpStream::connect(to).ok()?, String::new());
+/// Posts a request of remote write, and returns the response.
+fn forward(to: SocketAddr, body: &[u8]) -> Option<ScriptedResponse> {
+    let mut stream = TcpStream::connect(to).ok()?;
+    let mut response = String::new();
     let length = body.len();
     let head = format!("POST /api/v1/write HTTP/1.0\r\nContent-Length: {length}\r\n\r\n");
     stream.write_all(&[head.as_bytes(), body].concat()).ok()?;
-    stream.read_to_string(&mut answer).ok()?;
-    let status = answer.split(' ').nth(1)?.parse().ok()?;
-    Some(Answer::status(status).with_body(answer.split_once("\r\n\r\n")?.1))
+    stream.read_to_string(&mut response).ok()?;
+    let status = response.split(' ').nth(1)?.parse().ok()?;
+    Some(ScriptedResponse::status(status).with_body(response.split_once("\r\n\r\n")?.1))
 }
 
 fn list(file: &str, nodes: &[Node]) {
@@ -86,9 +87,9 @@ impl Bed {
         let address = prometheus.address;
         let gateway = Recorder::judging(move |request| match request.header("authorization") {
             Some("Bearer old") if Path::new("revoked").exists() => {
-                Answer::status(401).with_body("token revoked")
+                ScriptedResponse::status(401).with_body("token revoked")
             }
-            _ => forward(address, &request.body).unwrap_or(Answer::status(502)),
+            _ => forward(address, &request.body).unwrap_or(ScriptedResponse::status(502)),
         });
         let exporter = Exporter::start(|scrape| {
             let explodes = scrape.request.path().ends_with("/7") && Path::new("exploded").exists();
@@ -170,7 +171,8 @@ scrape_configs:
 
     /// Waits until all targets and nodes have fresh samples, and no critical alert is even pending.
     fn wait_healthy(&self) {
-        let (all, age) = (TARGETS as usize + 2 * self.nodes.len(), minute_s());
+        let all = TARGETS as usize + 2 * self.nodes.len();
+        let age = minute_s();
         self.wait_for(&format!(
             "count(up == 1 and time() - timestamp(up) < {age}) == {all} \
              and count(sum by (job) (prometheus_target_scrape_pool_targets) > {TARGETS}) == 2 \
@@ -186,7 +188,7 @@ scrape_configs:
         }
         self.wait("the status has one incident", || {
             let text = self.ask("cluster status");
-            text.matches("/runbooks#").count() == 1 && parts.iter().all(|it| text.contains(it))
+            text.matches("/runbooks#").count() == 1 && parts.iter().all(|part| text.contains(part))
         });
     }
 
@@ -223,7 +225,7 @@ fn a_revoked_token() {
         bed.wait_incident(
             alerts,
             &[
-                "answers 401",
+                "responds with 401",
                 "token revoked",
                 "on a, b, c will fill the disk",
             ],
@@ -268,7 +270,7 @@ fn a_hung_disk() {
         let Some(bed) = Bed::start() else { return };
         let thaw = Thaw;
         shell("mountpoint c/data; fsfreeze --freeze c/data");
-        bed.wait_incident(["LogNotWritten"; 2], &["A disk does not answer"]);
+        bed.wait_incident(["LogNotWritten"; 2], &["A disk does not respond"]);
         drop(thaw);
         bed.wait_over(["LogNotWritten"; 2]);
     });

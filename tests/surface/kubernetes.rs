@@ -59,8 +59,11 @@ impl Agent {
     }
 
     fn list(&self, path: &str, key: &str) -> Vec<Value> {
-        let answer = self.running.get(path).expect("the API answers").json();
-        answer["data"][key].as_array().cloned().unwrap_or_default()
+        let response = self.running.get(path).expect("the API answers").json();
+        response["data"][key]
+            .as_array()
+            .cloned()
+            .unwrap_or_default()
     }
 
     fn targets(&self, job: &str) -> Vec<Value> {
@@ -105,7 +108,7 @@ impl Agent {
 fn distinct(items: &[Value], pointer: &str) -> String {
     let mut values: Vec<&str> = items
         .iter()
-        .filter_map(|one| one.pointer(pointer)?.as_str())
+        .filter_map(|item| item.pointer(pointer)?.as_str())
         .collect();
     values.sort_unstable();
     values.dedup();
@@ -115,7 +118,7 @@ fn distinct(items: &[Value], pointer: &str) -> String {
 /// The list requests that the server has received, sorted, without continuation pages.
 fn lists(api: &ApiServer) -> Vec<String> {
     let mut requests = api.state().requests.clone();
-    requests.retain(|one| one.contains("limit=") && !one.contains("continue="));
+    requests.retain(|request| request.contains("limit=") && !request.contains("continue="));
     requests.sort();
     requests
 }

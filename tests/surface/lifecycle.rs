@@ -4,7 +4,7 @@ use ringscrape_tests::command::assert_contains;
 use ringscrape_tests::engine::Running;
 use ringscrape_tests::exporter::Exporter;
 use ringscrape_tests::files::{temp_dir, write_file};
-use ringscrape_tests::recorder::{Answer, Recorder, Sample};
+use ringscrape_tests::recorder::{Recorder, Sample, ScriptedResponse};
 use ringscrape_tests::{http, net, wait};
 
 use crate::{LIMIT, one_job, ringscrape, subject};
@@ -60,11 +60,11 @@ impl Setup {
 fn ready_and_healthy() {
     let Some(setup) = set_up(&[]) else { return };
     for path in ["/-/ready", "/-/healthy"] {
-        let answer = setup.running.get(path).expect("an answer");
-        assert_eq!(answer.status, 200, "{path}: {}", answer.text());
+        let response = setup.running.get(path).expect("an answer");
+        assert_eq!(response.status, 200, "{path}: {}", response.text());
     }
-    let answer = setup.running.get("/nowhere").expect("an answer");
-    assert_eq!(answer.status, 404);
+    let response = setup.running.get("/nowhere").expect("an answer");
+    assert_eq!(response.status, 404);
     let page = setup.running.get("/metrics").expect("metrics");
     assert!(
         page.header("content-type")
@@ -98,9 +98,9 @@ fn reload_by_signal_and_by_post() {
 fn a_bad_file_keeps_the_old_configuration_running() {
     let Some(mut setup) = set_up(&[]) else { return };
     setup.wait_for("one", 1);
-    let answer = setup.running.reload("global: {}\nscrape_confugs: []\n");
-    assert!(answer.status >= 400, "{}", answer.status);
-    assert_contains(&answer.text(), "scrape_confugs");
+    let response = setup.running.reload("global: {}\nscrape_confugs: []\n");
+    assert!(response.status >= 400, "{}", response.status);
+    assert_contains(&response.text(), "scrape_confugs");
     setup.wait_for("one", 2);
     assert!(!setup.is_last_reload_good());
     setup.running.process.signal(libc::SIGHUP);
@@ -119,8 +119,8 @@ fn reload_over_http_is_closed_by_default() {
     let file = dir.path().join("config.yml");
     write_file(&file, "global: {}\n");
     let running = Running::start_on(engine, dir.path(), &file, net::free_address(), &[]).ready();
-    let answer = running.send("POST", "/-/reload", "").expect(403);
-    assert_contains(&answer.text().to_lowercase(), "lifecycle");
+    let response = running.send("POST", "/-/reload", "").expect(403);
+    assert_contains(&response.text().to_lowercase(), "lifecycle");
 }
 
 #[test]
@@ -131,8 +131,8 @@ fn reload_refuses_a_foreign_origin_and_other_methods() {
     let Some(setup) = set_up(&[]) else { return };
     let address = setup.running.address;
     let origin = [("Origin", "http://elsewhere.example")];
-    let answer = http::request(address, "POST", "/-/reload", &origin).expect("an answer");
-    assert_eq!(answer.status, 403, "{}", answer.text());
+    let response = http::request(address, "POST", "/-/reload", &origin).expect("an answer");
+    assert_eq!(response.status, 403, "{}", response.text());
     assert_eq!(
         http::get(address, "/-/reload").expect("an answer").status,
         405
@@ -167,7 +167,7 @@ fn graceful_stop_with_the_receiver_away_loses_nothing() {
     exporter.wait_for_scrapes(3);
     let status = running.process.terminate(LIMIT * 3);
     assert!(status.success(), "{status}");
-    let recorder = Recorder::scripted_on(address.port(), |_| Answer::status(204));
+    let recorder = Recorder::scripted_on(address.port(), |_| ScriptedResponse::status(204));
     running.restart();
     let first = |sample: &Sample| sample.name() == "x" && sample.value() == 1.0;
     recorder.wait_for("w", 1, first);

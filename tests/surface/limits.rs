@@ -8,7 +8,7 @@ use std::time::Duration;
 use ringscrape_tests::engine::{Engine, Running, ringscrape, sum_of_metric};
 use ringscrape_tests::exporter::{Exporter, Page};
 use ringscrape_tests::files::{temp_dir, write_file};
-use ringscrape_tests::recorder::{Answer, Recorder};
+use ringscrape_tests::recorder::{Recorder, ScriptedResponse};
 use ringscrape_tests::wait;
 
 use crate::LIMIT;
@@ -55,7 +55,8 @@ fn lost(metrics: &str) -> f64 {
 
 /// Fills a cap of 3 MB, a part of it with another number of shards, which is then deleted first.
 fn fill_cap(flag: &str, queue: &str) {
-    let (outage, dir) = (Outage::new(), temp_dir());
+    let outage = Outage::new();
+    let dir = temp_dir();
     let start = |shards| {
         Running::start(
             Engine::Ringscrape,
@@ -77,7 +78,7 @@ fn fill_cap(flag: &str, queue: &str) {
     let bytes = sum_of_metric(&metrics, DISK_BYTES, &[]);
     assert!((2.5 * MIB..6.0 * MIB).contains(&bytes), "{bytes}");
     assert!(sum_of_metric(&metrics, "ringscrape_wal_cap_ratio", &[]) > 0.7);
-    // Its last segment may be small enough to stay in the room that whole segments leave.
+    // Its last segment may be small enough to stay in the space that whole segments leave.
     let former = dir.path().join("data/wal/former-000001");
     let has_second = |shard| {
         former
@@ -101,7 +102,8 @@ fn one_shard_may_use_all_of_max_disk_usage() {
 
 #[test]
 fn one_shard_may_use_all_buffers_and_writes_them_into_less_room_than_they_take() {
-    let (outage, dir) = (Outage::new(), temp_dir());
+    let outage = Outage::new();
+    let dir = temp_dir();
     let Some(disk) = SmallDisk::mount(&dir.path().join("data"), 3 << 20) else {
         return;
     };
@@ -135,7 +137,7 @@ fn a_tenant_on_one_shard_may_use_the_requests_that_the_others_leave() {
         most.fetch_max(now.fetch_add(1, Relaxed) + 1, Relaxed);
         std::thread::sleep(Duration::from_millis(200));
         now.fetch_sub(1, Relaxed);
-        Answer::status(204)
+        ScriptedResponse::status(204)
     });
     let bed = Outage(Outage::new().0, recorder);
     let config = bed.config("max_shards: 8, max_samples_per_send: 500");

@@ -41,12 +41,12 @@ impl Drop for Frozen {
 fn the_probes_fail_while_a_shard_or_a_loop_is_stuck() {
     let gossip = format!("--cluster.listen-address={}", net::free_address());
     std::thread::scope(|scope| {
-        scope.spawn(|| freeze("shard-1", "a shard does not answer", &[]));
+        scope.spawn(|| freeze("shard-1", "a shard does not respond", &[]));
         // The control loop has the first thread.
-        scope.spawn(|| freeze("", "the control loop does not answer", &[]));
+        scope.spawn(|| freeze("", "the control loop does not respond", &[]));
         freeze(
             "gossip",
-            "the gossip loop does not answer",
+            "the gossip loop does not respond",
             &["--cluster.enabled", &gossip],
         );
     });
@@ -66,7 +66,7 @@ fn freeze(thread: &str, problem: &str, flags: &[&str]) {
             // Readiness waits for the control loop until that is known to be stuck.
             (engine.get("/-/healthy").expect("an answer").status == status)
                 .then(probes)
-                .filter(|all| all.iter().all(|one| one.status == status))
+                .filter(|all| all.iter().all(|response| response.status == status))
         })
     };
     wait_for(200);
@@ -82,7 +82,7 @@ fn freeze(thread: &str, problem: &str, flags: &[&str]) {
     for probe in wait_for(503) {
         assert!(probe.text().starts_with(problem));
     }
-    (engine.process).wait_for_line(&["ERROR", problem]);
+    engine.process.wait_for_line(&["ERROR", problem]);
     drop(frozen);
     wait_for(200);
 }

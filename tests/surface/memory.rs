@@ -68,7 +68,8 @@ fn failures(dir: &Path, job: &str) -> String {
 /// Waits until a scrape of `path` has failed with one of `reasons`.
 #[track_caller]
 fn wait_for_failure(dir: &Path, job: &str, path: &str, reasons: &[&str]) {
-    let is_it = |line: &str| line.contains(path) && reasons.iter().any(|one| line.contains(one));
+    let is_it =
+        |line: &str| line.contains(path) && reasons.iter().any(|reason| line.contains(reason));
     let what = format!("{path} fails with {reasons:?}");
     let found = || failures(dir, job).lines().any(is_it).then_some(());
     wait::until(&what, LIMIT, || failures(dir, job), found);
@@ -81,7 +82,9 @@ fn peak_mib(running: &Running) -> f64 {
 #[test]
 fn a_body_that_is_sure_to_fail_is_not_kept_however_much_memory_there_is() {
     let Some(engine) = ringscrape() else { return };
-    let (dir, sink, hostile) = (temp_dir(), sink(), hostile::start(0));
+    let dir = temp_dir();
+    let sink = sink();
+    let hostile = hostile::start(0);
     let dir = dir.path();
     let bomb = Exporter::start(|_| Page::text("a 1\n").with(Fault::Bomb(1 << 30)));
     let limited = |name: &str, address, path: &str, key: &str| {
@@ -131,11 +134,14 @@ fn flood(
     bad: (usize, u64),
     rounds: u64,
 ) -> (u64, String) {
-    let (dir, sink, hostile) = (temp_dir(), sink(), hostile::start(bad.1));
+    let dir = temp_dir();
+    let sink = sink();
+    let hostile = hostile::start(bad.1);
     let dir = dir.path();
     let fleet = Fleet::start(dir, good, &Place::Loopback);
     let path = |number: usize| {
-        let (kind, format) = (hostile::KINDS[number % 5], hostile::FORMATS[number % 3]);
+        let kind = hostile::KINDS[number % 5];
+        let format = hostile::FORMATS[number % 3];
         format!("/{kind}/{format}/{number}/")
     };
     let paths: Vec<String> = (0..bad.0).map(path).collect();
@@ -213,7 +219,8 @@ fn a_thousand_targets_miss_no_slot_among_twenty_hostile_ones_in_512_mib() {
 #[test]
 fn a_target_that_outgrows_the_limit_gets_markers_and_recovers() {
     let Some(engine) = ringscrape() else { return };
-    let (dir, recorder) = (temp_dir(), Recorder::start());
+    let dir = temp_dir();
+    let recorder = Recorder::start();
     let dir = dir.path();
     let mode = dir.join("grown");
     let is_grown = mode.clone();
@@ -225,8 +232,8 @@ fn a_target_that_outgrows_the_limit_gets_markers_and_recovers() {
     let config = config("1s", &recorder.url("w"), &[job]);
     let _running = Running::start_temp(engine, &config, &SMALL).ready();
     let count = |is_stale: bool| {
-        recorder.count("w", |one| {
-            one.name() == "small" && (one.value().to_bits() == STALE_BITS) == is_stale
+        recorder.count("w", |sample| {
+            sample.name() == "small" && (sample.value().to_bits() == STALE_BITS) == is_stale
         })
     };
     wait::until_true("a sample arrives", LIMIT, || count(false) > 0);
@@ -246,7 +253,9 @@ fn a_target_that_outgrows_the_limit_gets_markers_and_recovers() {
 #[test]
 fn targets_that_do_not_fit_are_left_out_and_the_job_keeps_the_others() {
     let Some(engine) = ringscrape() else { return };
-    let (dir, sink, exporter) = (temp_dir(), sink(), Exporter::counting());
+    let dir = temp_dir();
+    let sink = sink();
+    let exporter = Exporter::counting();
     let file = dir.path().join("targets.json");
     let discover = |more: u32| {
         let targets = Vec::from_iter((0..=more).map(|number| format!("pod{number}")));
@@ -277,7 +286,8 @@ fn targets_that_do_not_fit_are_left_out_and_the_job_keeps_the_others() {
 fn a_million_targets_that_come_and_go_leave_memory_flat() {
     let Some(engine) = ringscrape() else { return };
     let rounds = std::env::var("RINGSCRAPE_TEST_ROUNDS").map_or(1_000, |n| n.parse().unwrap());
-    let (sink, closed) = (sink(), net::free_address());
+    let sink = sink();
+    let closed = net::free_address();
     let of_round = |round: usize| {
         let mut groups = Vec::new();
         for number in round * 1_000..(round + 1) * 1_000 {
@@ -292,7 +302,8 @@ fn a_million_targets_that_come_and_go_leave_memory_flat() {
     for round in 1..=rounds {
         running.wait_for_metric(SCRAPES, &[], running.metric(SCRAPES, &[]) + 1_000.0);
         running.reload(&of_round(round)).expect(200);
-        let (page, name) = (running.metrics(), "ringscrape_memory_bytes");
+        let page = running.metrics();
+        let name = "ringscrape_memory_bytes";
         let program = sum_of_metric(&page, name, &["purpose=\"program\""]);
         heap_mib.push((sum_of_metric(&page, name, &[]) - program) / f64::from(1 << 20));
     }

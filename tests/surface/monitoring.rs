@@ -11,7 +11,7 @@ use ringscrape_tests::engine::Running;
 use ringscrape_tests::exporter::{Exporter, Page};
 use ringscrape_tests::files::write_file;
 use ringscrape_tests::prometheus::Prometheus;
-use ringscrape_tests::recorder::{Answer, Recorder};
+use ringscrape_tests::recorder::{Recorder, ScriptedResponse};
 use ringscrape_tests::{debian, net, wait};
 use serde_json::{Value, json};
 
@@ -109,7 +109,9 @@ fn start_prometheus(running: &Running) -> Option<Prometheus> {
         )
     });
     let conditions = MIXIN_CONDITIONS.map(|(name, expr)| (name, expr.to_owned()));
-    let rules: Vec<Value> = (counters.iter().chain(&conditions))
+    let rules: Vec<Value> = counters
+        .iter()
+        .chain(&conditions)
         .map(|(name, expr)| json!({"alert": format!("Prometheus{name}"), "expr": expr}))
         .collect();
     let mixin = json!({"groups": [{"name": "mixin", "rules": rules}]});
@@ -145,12 +147,12 @@ fn alerts_fire_on_faults_and_dashboards_have_data() {
         _ => Page::error(500),
     });
     let receiver = Recorder::judging(|request| match request.path() {
-        "/refusing" => Answer::status(400).with_body("out of bounds"),
-        "/slow" => Answer {
+        "/refusing" => ScriptedResponse::status(400).with_body("out of bounds"),
+        "/slow" => ScriptedResponse {
             delay: Duration::from_secs(2),
-            ..Answer::status(204)
+            ..ScriptedResponse::status(204)
         },
-        _ => Answer::status(204),
+        _ => ScriptedResponse::status(204),
     });
     let target = exporter.address();
     let endpoint = |path: &str, queue: &str| {
@@ -237,11 +239,9 @@ fn shipped_rules_pass_promtool_and_use_metrics_that_exist() {
     command.args(["test", "rules", "alerts_test.yml"]);
     run(command.current_dir(FOLDER)).expect(0);
 
-    let (rules, tested) = (shipped("alerts.yml"), shipped("alerts_test.yml"));
-    let documented = concat!(
-        include_str!("../../engine/docs/metrics.md"),
-        include_str!("../../engine/docs/discovery-kinds.md")
-    );
+    let rules = shipped("alerts.yml");
+    let tested = shipped("alerts_test.yml");
+    let documented = include_str!("../../engine/docs/metrics.md");
     let words: BTreeSet<_> = rules
         .split(|c: char| !c.is_alphanumeric() && c != '_')
         .collect();
@@ -260,7 +260,8 @@ fn shipped_rules_pass_promtool_and_use_metrics_that_exist() {
 #[test]
 fn each_alert_links_to_a_runbook_that_names_it() {
     let runbooks = include_str!("../../engine/docs/runbooks.md").split("\n## ");
-    let (rules, mut names) = (shipped("alerts.yml"), BTreeSet::new());
+    let rules = shipped("alerts.yml");
+    let mut names = BTreeSet::new();
     for rule in rules.split("- alert: ").skip(1) {
         let name = rule.lines().next().unwrap();
         assert!(names.insert(name), "{name} is there twice");

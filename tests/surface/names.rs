@@ -115,7 +115,8 @@ fn a_silent_first_server_and_silent_aaaa_queries_stop_neither_scrapes_nor_remote
     };
     // The AAAA queries for these names are forwarded to nobody.
     network.serve("127.0.0.1 app.far.test receiver.far.test\n");
-    let (_exporter, recorder) = (network.exporter(), network.within(Recorder::start));
+    let _exporter = network.exporter();
+    let recorder = network.within(Recorder::start);
     let mut config = config(2, &[job("app", "app")]);
     let url = recorder.url("w").replace("127.0.0.1", "receiver");
     config["remote_write"] = json!([{"url": url, "queue_config": {"batch_send_deadline": "1s"}}]);
@@ -125,7 +126,7 @@ fn a_silent_first_server_and_silent_aaaa_queries_stop_neither_scrapes_nor_remote
 }
 
 #[test]
-fn names_without_an_answer_hold_up_no_others() {
+fn names_without_a_response_hold_up_no_others() {
     let Some(mut network) = Network::new(SERVER) else {
         return;
     };
@@ -147,7 +148,8 @@ fn an_address_that_drops_packets_costs_no_scrape_and_no_sample() {
         return;
     };
     network.write("hosts", &format!("{NOBODY} two\n127.0.0.1 two\n"));
-    let (_exporter, recorder) = (network.exporter(), network.within(Recorder::start));
+    let _exporter = network.exporter();
+    let recorder = network.within(Recorder::start);
     let mut config = config(8, &[job("two", "two")]);
     let url = recorder.url("w").replace("127.0.0.1", "two");
     config["remote_write"] = json!([{"url": url, "queue_config": {"batch_send_deadline": "1s"}}]);
@@ -223,7 +225,8 @@ fn targets_with_names_of_their_own_miss_no_slot() {
     // The rounds last long enough for each name to be looked up again.
     fleet.wait_rounds(5);
     fleet.wait_all_scraped();
-    let ((ok, failed), cpu_s) = (agent.scrapes(), agent.running.process.cpu_seconds());
+    let (ok, failed) = agent.scrapes();
+    let cpu_s = agent.running.process.cpu_seconds();
     eprintln!("{targets} names: {ok} scrapes, {failed} failed, {cpu_s} s of CPU");
     assert_eq!((fleet.missed_and_doubled(), failed), ((0, 0), 0));
 }

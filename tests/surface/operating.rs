@@ -5,15 +5,15 @@ use ringscrape_tests::command::{assert_contains, cli, run};
 use ringscrape_tests::engine::{Engine, Running};
 use ringscrape_tests::exporter::{Exporter, Page};
 use ringscrape_tests::files::write_file;
-use ringscrape_tests::recorder::{Answer, Recorder};
+use ringscrape_tests::recorder::{Recorder, ScriptedResponse};
 use ringscrape_tests::{net, wait};
 use serde_json::{Value, json};
 
 use crate::{LIMIT, one_job, ringscrape};
 
 fn data(running: &Running, path: &str) -> Value {
-    let answer = running.send("GET", &format!("/api/v1/{path}"), "");
-    answer.expect(200).json()["data"].take()
+    let response = running.send("GET", &format!("/api/v1/{path}"), "");
+    response.expect(200).json()["data"].take()
 }
 
 /// Runs a subcommand against `running`. Returns whether it succeeded, and its output.
@@ -115,7 +115,7 @@ fn each_discovered_target_is_explained() {
         .as_array()
         .unwrap()
         .iter()
-        .map(|one| &one["state"]);
+        .map(|value| &value["state"]);
     assert_eq!(
         Vec::from_iter(states),
         ["active", "duplicate", "dropped", "dropped", "invalid"]
@@ -165,11 +165,11 @@ fn a_receiver_that_is_down_is_logged_once_and_not_waited_for_at_a_stop() {
     assert_eq!(log.matches("takes no requests").count(), 1, "{log}");
     assert_contains(&log, "not waiting for receivers that are down");
 
-    let receiver = Recorder::scripted_on(address.port(), |_| Answer::status(204));
+    let receiver = Recorder::scripted_on(address.port(), |_| ScriptedResponse::status(204));
     let (without_jobs, _) = config.split_once("scrape_configs").unwrap();
     write_file(&running.config, without_jobs);
     running.restart();
-    receiver.wait_for("w", 39, |one| one.name() == "up");
+    receiver.wait_for("w", 39, |sample| sample.name() == "up");
 }
 
 #[test]

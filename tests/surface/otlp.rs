@@ -76,7 +76,8 @@ fn stored(address: SocketAddr, way: &str) -> BTreeMap<String, String> {
 #[test]
 #[ignore = "starts three servers"]
 fn real_exporters_give_the_same_samples_both_ways() {
-    let (dir, node_address) = (temp_dir(), net::free_address());
+    let dir = temp_dir();
+    let node_address = net::free_address();
     let Some((_victoria, address)) = victoria(dir.path()) else {
         return;
     };
@@ -100,14 +101,14 @@ fn real_exporters_give_the_same_samples_both_ways() {
          - {{name: plain, url: 'http://{address}/api/v1/write?extra_label=way=plain'}}\n\
          - {{name: gzip, {otlp}?extra_label=way=gzip'}}\n\
          - {{name: zstd, compression: zstd, {otlp}?extra_label=way=zstd'}}\n",
-        [node_address, prometheus.address, address].map(|one| one.to_string())
+        [node_address, prometheus.address, address].map(|address| address.to_string())
     );
     let mut running = Running::start_temp(Engine::Ringscrape, &config, &[]).ready();
     let has = |name: &str, value: &str| {
         wait::until_true(name, LIMIT, || {
             stored(address, "gzip")
                 .iter()
-                .any(|one| one.0.contains(name) && one.1.contains(value))
+                .any(|series| series.0.contains(name) && series.1.contains(value))
         });
     };
     has("node_exporter_build_info", "1,1");
@@ -118,7 +119,8 @@ fn real_exporters_give_the_same_samples_both_ways() {
     assert!(running.process.terminate(LIMIT).success());
     for way in ["gzip", "zstd"] {
         let differences = || {
-            let (plain, own) = (stored(address, "plain"), stored(address, way));
+            let plain = stored(address, "plain");
+            let own = stored(address, way);
             let other = plain
                 .keys()
                 .chain(own.keys())
@@ -169,7 +171,7 @@ fn the_backlog_of_a_release_is_sent_as_otlp() {
     wait::until_true("the backlog is stored", LIMIT, || {
         stored(address, "old")
             .iter()
-            .any(|one| one.0.contains("h_count") && one.1.starts_with("[7,7,7"))
+            .any(|series| series.0.contains("h_count") && series.1.starts_with("[7,7,7"))
     });
 }
 
@@ -198,7 +200,8 @@ fn a_real_server_of_grpc_takes_the_points_and_is_understood() {
         ("http", "compression: gzip"),
         ("https", "compression: none"),
     ] {
-        let (address, mut command) = (net::free_address().to_string(), Command::new(&python));
+        let address = net::free_address().to_string();
+        let mut command = Command::new(&python);
         command
             .args(["-c", include_str!("otlp/server.py"), &address, scheme])
             .current_dir(&dir);

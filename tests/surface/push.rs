@@ -1,4 +1,4 @@
-//! Pushes remote write to a running process, and checks its answers and what it sends on.
+//! Pushes remote write to a running process, and checks its responses and what it sends on.
 
 mod load;
 mod senders;
@@ -16,7 +16,7 @@ use ringscrape_tests::files::{temp_dir, write_file};
 use ringscrape_tests::http::{self, Response};
 use ringscrape_tests::prometheus::Prometheus;
 use ringscrape_tests::protobuf::{self, bytes, double, number, sample, series};
-use ringscrape_tests::recorder::{Answer, Recorder, STALE_BITS, Sample};
+use ringscrape_tests::recorder::{Recorder, STALE_BITS, Sample, ScriptedResponse};
 use ringscrape_tests::server::{self, Request, Server};
 use ringscrape_tests::{node, wait, write_request, write_request_v2};
 
@@ -43,12 +43,12 @@ fn try_push(to: SocketAddr, headers: &[(&str, &str)], raw: &[u8]) -> std::io::Re
     http::send_bytes(to, "POST", "/api/v1/write", headers, &snappy(raw))
 }
 
-/// Retries like a sender, and returns the first answer that is final.
+/// Retries like a sender, and returns the first response that is final.
 pub(crate) fn push(to: SocketAddr, headers: &[(&str, &str)], raw: &[u8]) -> Response {
     wait::until_some("a push is answered", LIMIT, || {
         try_push(to, headers, raw)
             .ok()
-            .filter(|answer| answer.status != 503)
+            .filter(|response| response.status != 503)
     })
 }
 
@@ -89,10 +89,11 @@ fn assert_nothing_lost(relay: &Running) {
 }
 
 #[test]
-fn each_request_gets_the_answer_of_the_specification() {
+fn each_request_gets_the_response_of_the_specification() {
     let recorder = Recorder::start();
     let relay = start(&one_endpoint(&recorder.url("w"), ""), &[]);
-    let (to, written) = (relay.address, "x-prometheus-remote-write-samples-written");
+    let to = relay.address;
+    let written = "x-prometheus-remote-write-samples-written";
     let named = |name| series(&[("__name__", name)], &[(STALE_BITS, 1)]);
     assert_eq!(push(to, &[], &named("a")).expect(204).header(written), None);
     let zstd = zstd::encode_all(&named("b")[..], 1).unwrap();
@@ -109,7 +110,9 @@ fn each_request_gets_the_answer_of_the_specification() {
     post("zstd").expect(204);
     assert_contains(&post("gzip").expect(415).text(), "snappy or zstd");
     let with = |refs: [u8; 2]| bytes(5, [bytes(1, refs), sample(&(STALE_BITS, 1))].concat());
-    let symbols = ["", "__name__", "c"].map(|one| bytes(4, one)).concat();
+    let symbols = ["", "__name__", "c"]
+        .map(|symbol| bytes(4, symbol))
+        .concat();
     let partly = push(to, &[V2], &[symbols, with([2, 2]), with([1, 2])].concat()).expect(400);
     assert_contains(&partly.text(), "{c=\"c\"} has no metric name");
     assert_eq!(partly.header(written), Some("1"));
@@ -120,14 +123,17 @@ fn each_request_gets_the_answer_of_the_specification() {
     push(to, &[("Content-Type", "application/json")], &[]).expect(415);
     relay.send("GET", "/api/v1/write", "").expect(405);
 
-    let (mut client, mut line) = (TcpStream::connect(to).unwrap(), [0; 12]);
+    let mut client = TcpStream::connect(to).unwrap();
+    let mut line = [0; 12];
     client
         .write_all(b"POST /api/v1/write HTTP/1.1\r\nHost: x\r\nContent-Length: 40000000\r\n\r\n")
         .unwrap();
     client.read_exact(&mut line).unwrap();
     assert_eq!(&line, b"HTTP/1.1 413");
 
-    recorder.wait_for("w", 3, |one| one.is_stale() && one.timestamp_ms == 1);
+    recorder.wait_for("w", 3, |sample| {
+        sample.is_stale() && sample.timestamp_ms == 1
+    });
     assert_eq!(
         relay.metric("ringscrape_push_invalid_samples_total", &[]),
         1.0
@@ -138,23 +144,23 @@ fn each_request_gets_the_answer_of_the_specification() {
     );
     relay.reload("{}").expect(200);
     wait::until_true("pushes are refused", LIMIT, || {
-        try_push(to, &[], &[])
-            .is_ok_and(|it| it.status == 503 && it.text().contains("no `remote_write`"))
+        try_push(to, &[], &[]).is_ok_and(|response| {
+            response.status == 503 && response.text().contains("no `remote_write`")
+        })
     });
 }
 
 #[test]
 fn a_sender_needs_the_password_of_the_port() {
-    let (dir, recorder) = (temp_dir(), Recorder::start());
+    let dir = temp_dir();
+    let recorder = Recorder::start();
     let file = dir.path().join("web.yml");
     write_file(
         &file,
         "basic_auth_users: {ann: $2y$04$abcdefghijklmnopqrstuu5cldSTjqTa.nw4QeJC5.F6G/ueChgIa}",
     );
-    let (config, users) = (
-        one_endpoint(&recorder.url("w"), ""),
-        format!("--web.config.file={}", file.display()),
-    );
+    let config = one_endpoint(&recorder.url("w"), "");
+    let users = format!("--web.config.file={}", file.display());
     let relay = Running::start_temp(Engine::Ringscrape, &config, &[FLAG, &users]);
     push(relay.address, &[], &[]).expect(401);
     push(
@@ -176,7 +182,8 @@ fn labels_rules_and_several_urls_apply_but_aggregation_does_not() {
          - {{url: '{shaped}', {SOON}, downsampling_interval: 1m, aggregation: {{drop_input: true, \
             rules: [{{match: x, interval: 1s, outputs: [sum], without: [instance]}}]}}}}"
     );
-    let (relay, at_ms) = (start(&config, &["--shards=2"]), now_ms());
+    let relay = start(&config, &["--shards=2"]);
+    let at_ms = now_ms();
     relay
         .process
         .wait_for_log("pushed samples are sent unchanged");
@@ -193,8 +200,9 @@ fn labels_rules_and_several_urls_apply_but_aggregation_does_not() {
     push(relay.address, &[], &Vec::from_iter((0..60).flat_map(of))).expect(204);
     assert_nothing_lost(&relay);
     let [a, b, shaped] = ["a", "b", "shaped"].map(|path| {
-        recorder.count(path, |one| {
-            (one.name(), one.label("site"), one.label("job")) == ("x", Some("here"), Some("j"))
+        recorder.count(path, |sample| {
+            (sample.name(), sample.label("site"), sample.label("job"))
+                == ("x", Some("here"), Some("j"))
         })
     });
     assert!(
@@ -215,7 +223,7 @@ fn a_tenant_is_passed_on_only_if_its_header_is_trusted() {
         (&[], "shared"),
     ] {
         let recorder = Recorder::judging(move |request| {
-            Answer::status(if request.header("x-scope-orgid") == Some(tenant) {
+            ScriptedResponse::status(if request.header("x-scope-orgid") == Some(tenant) {
                 204
             } else {
                 503
@@ -230,11 +238,11 @@ fn a_tenant_is_passed_on_only_if_its_header_is_trusted() {
             &[("__name__", "x"), ("team", "own")][..],
             &[("__name__", "y")],
         ]
-        .map(|it| series(it, &[(0, 1)]));
+        .map(|labels| series(labels, &[(0, 1)]));
         push(relay.address, &[("X-Scope-OrgID", "shop")], &raw.concat()).expect(204);
-        recorder.wait_for("w", 2, |one| {
+        recorder.wait_for("w", 2, |sample| {
             matches!(
-                (one.name(), one.label("team")),
+                (sample.name(), sample.label("team")),
                 ("x", Some("own")) | ("y", Some("ours"))
             )
         });
@@ -250,7 +258,8 @@ fn keeper() -> (Server, Arc<Mutex<Vec<Request>>>) {
         if request.header("content-encoding") == Some("snappy") {
             request.body = snap::raw::Decoder::new().decompress_vec(&request.body)?;
         }
-        let count = write_request_v2::decode(&request.body).map_or(0, |it| it.series.len());
+        let count =
+            write_request_v2::decode(&request.body).map_or(0, |request| request.series.len());
         let written = [(
             "X-Prometheus-Remote-Write-Histograms-Written",
             &*count.to_string(),
@@ -264,10 +273,8 @@ fn keeper() -> (Server, Arc<Mutex<Vec<Request>>>) {
 #[test]
 fn histograms_exemplars_and_metadata_of_version_1_arrive_by_both_versions() {
     let (server, requests) = keeper();
-    let (url, v2) = (
-        format!("http://{}", server.address()),
-        "protobuf_message: io.prometheus.write.v2.Request",
-    );
+    let url = format!("http://{}", server.address());
+    let v2 = "protobuf_message: io.prometheus.write.v2.Request";
     let keys = format!(
         "{SOON}, compression: snappy, send_exemplars: true, send_native_histograms: true, metadata_config: {{send_interval: 1s}}"
     );
@@ -277,10 +284,8 @@ fn histograms_exemplars_and_metadata_of_version_1_arrive_by_both_versions() {
          - {{url: '{url}/tenant2', {keys}, {v2}, tenant: {{label: team, default: shared}}}}"
     );
     let relay = start(&config, &["--shards=2"]);
-    let (name, histogram) = (
-        protobuf::labels(&[("__name__", "x")]),
-        [number(1, 2), double(3, 7), number(6, 2)].concat(),
-    );
+    let name = protobuf::labels(&[("__name__", "x")]);
+    let histogram = [number(1, 2), double(3, 7), number(6, 2)].concat();
     let exemplar = bytes(
         1,
         [name.clone(), bytes(3, protobuf::labels(&[("id", "7")]))].concat(),
@@ -290,7 +295,7 @@ fn histograms_exemplars_and_metadata_of_version_1_arrive_by_both_versions() {
             .lock()
             .unwrap()
             .iter()
-            .any(|one| one.path() == path && is_it(&one.body))
+            .any(|request| request.path() == path && is_it(&request.body))
     };
     wait::until_true("all has arrived", LIMIT, || {
         let sample = bytes(4, [histogram.clone(), number(15, now_ms())].concat());
@@ -312,21 +317,21 @@ fn histograms_exemplars_and_metadata_of_version_1_arrive_by_both_versions() {
                 v1(body)
                     .metadata
                     .iter()
-                    .any(|one| (one.kind, &*one.help) == (3, "help"))
+                    .any(|metadata| (metadata.kind, &*metadata.help) == (3, "help"))
             })
         }) && has("/1", &|body| {
-            v1(body)
-                .series
-                .iter()
-                .any(|one| one.encoded_histograms[0].0 == histogram && one.exemplars.len() == 1)
+            v1(body).series.iter().any(|series| {
+                series.encoded_histograms[0].0 == histogram && series.exemplars.len() == 1
+            })
         }) && ["/2", "/tenant2"].iter().all(|path| {
             has(path, &|body| {
                 let request = write_request_v2::decode(body).unwrap();
-                request.series.iter().any(|one| {
-                    one.metadata
-                        .is_some_and(|it| request.symbol(it.1) == "help")
-                        && one.histograms.len() == 1
-                        && one.exemplars.len() == 1
+                request.series.iter().any(|series| {
+                    series
+                        .metadata
+                        .is_some_and(|metadata| request.symbol(metadata.1) == "help")
+                        && series.histograms.len() == 1
+                        && series.exemplars.len() == 1
                 })
             })
         })
@@ -352,7 +357,7 @@ fn by_otlp_no_point_is_made_of_a_part_of_a_histogram() {
         "n_total",
         "target_info",
     ]
-    .map(|one| bytes(4, one));
+    .map(|symbol| bytes(4, symbol));
     let all = [(3, 3), (4, 1), (5, 2)].map(|(name, kind)| {
         bytes(
             5,
@@ -375,10 +380,11 @@ fn by_otlp_no_point_is_made_of_a_part_of_a_histogram() {
     let metrics = data
         .resource_metrics
         .iter()
-        .flat_map(|it| &it.scope_metrics)
-        .flat_map(|it| &it.metrics);
-    let kinds =
-        Vec::from_iter(metrics.map(|one| (&*one.name, matches!(one.data, Some(Data::Gauge(_))))));
+        .flat_map(|metrics| &metrics.scope_metrics)
+        .flat_map(|metrics| &metrics.metrics);
+    let kinds = Vec::from_iter(
+        metrics.map(|metric| (&*metric.name, matches!(metric.data, Some(Data::Gauge(_))))),
+    );
     assert_eq!(
         kinds,
         [("h_count", true), ("n_total", false), ("target_info", true)]
@@ -391,16 +397,14 @@ fn a_refused_series_of_a_lagging_sender_takes_no_other_along() {
         let all = ringscrape_tests::recorder::decode(request).unwrap();
         match all
             .iter()
-            .any(|one| one.labels.iter().any(|label| label.1 == "n137"))
+            .any(|series| series.labels.iter().any(|label| label.1 == "n137"))
         {
-            true => Answer::status(400).with_body("label value too long"),
-            false => Answer::status(204),
+            true => ScriptedResponse::status(400).with_body("label value too long"),
+            false => ScriptedResponse::status(204),
         }
     });
-    let (relay, from_ms) = (
-        start(&one_endpoint(&recorder.url("w"), ""), &[]),
-        now_ms() - 1_800_000,
-    );
+    let relay = start(&one_endpoint(&recorder.url("w"), ""), &[]);
+    let from_ms = now_ms() - 1_800_000;
     for at_ms in (0..100).map(|scrape| from_ms + 15_000 * scrape) {
         let of = |n| {
             series(
@@ -416,7 +420,10 @@ fn a_refused_series_of_a_lagging_sender_takes_no_other_along() {
     }
     let pending = || relay.metric("ringscrape_remote_storage_books", &["pending"]);
     wait::until_true("all is sent", 2 * LIMIT, || pending() == 0.0);
-    assert_eq!(recorder.count("w", |one| one.name() == "x"), 100 * 499);
+    assert_eq!(
+        recorder.count("w", |sample| sample.name() == "x"),
+        100 * 499
+    );
 }
 
 #[test]
@@ -424,23 +431,24 @@ fn a_backlog_that_is_partly_too_old_loses_that_part_its_invalid_series_and_few_n
     let edge_ms = now_ms() - 3_600_000;
     let recorder = Recorder::judging(move |request| {
         let all = ringscrape_tests::recorder::decode(request).unwrap();
-        let mut labels = all.iter().flat_map(|one| &one.labels);
+        let mut labels = all.iter().flat_map(|series| &series.labels);
         if all
             .iter()
-            .flat_map(|one| &one.samples)
-            .any(|one| one.1 < edge_ms)
+            .flat_map(|series| &series.samples)
+            .any(|sample| sample.1 < edge_ms)
         {
-            Answer::status(400).with_body("out of bounds")
+            ScriptedResponse::status(400).with_body("out of bounds")
         } else if labels.any(|label| label.1 == "n137") {
-            Answer::status(400).with_body("label value too long")
+            ScriptedResponse::status(400).with_body("label value too long")
         } else {
-            Answer::status(204)
+            ScriptedResponse::status(204)
         }
     });
     let relay = start(&one_endpoint(&recorder.url("w"), ""), &[]);
     for scrape in -60..60 {
         let of = |n: i64| {
-            let (instance, own) = ((n / 50).to_string(), format!("n{n}"));
+            let instance = (n / 50).to_string();
+            let own = format!("n{n}");
             let labels = [("__name__", "x"), ("instance", &instance), ("n", &own)];
             series(&labels, &[(0, edge_ms + 15_000 * scrape + n / 50 * 700)])
         };
@@ -448,12 +456,13 @@ fn a_backlog_that_is_partly_too_old_loses_that_part_its_invalid_series_and_few_n
     }
     let pending = || relay.metric("ringscrape_remote_storage_books", &["pending"]);
     wait::until_true("all is sent", 4 * LIMIT, || pending() == 0.0);
-    let count = recorder.count("w", |one| one.name() == "x");
+    let count = recorder.count("w", |sample| sample.name() == "x");
     // In each of the two shards, the request at the edge is dropped whole, and perhaps another
     // before accepted ones have paid for a search.
     assert!(count >= 60 * 999 - 4 * 2_000, "{count}");
     let last_ms = edge_ms + 15_000 * 59;
-    let is_last = |one: &Sample| one.name() == "x" && (last_ms..).contains(&one.timestamp_ms);
+    let is_last =
+        |sample: &Sample| sample.name() == "x" && (last_ms..).contains(&sample.timestamp_ms);
     assert_eq!(recorder.count("w", is_last), 999);
 }
 
@@ -464,7 +473,7 @@ fn small_pushes_are_sent_on_together() {
     let config = format!("remote_write: [{{url: '{}', {queue}}}]", recorder.url("w"));
     let relay = start(&config, &["--shards=1"]);
     for n in 0..50 {
-        assert_eq!(recorder.count("w", |one| one.name() == "x"), 0);
+        assert_eq!(recorder.count("w", |sample| sample.name() == "x"), 0);
         let raw = series(
             &[("__name__", "x"), ("n", &n.to_string())],
             &[(0, now_ms())],
@@ -472,7 +481,7 @@ fn small_pushes_are_sent_on_together() {
         push(relay.address, &[], &raw).expect(204);
     }
     assert_nothing_lost(&relay);
-    assert_eq!(recorder.count("w", |one| one.name() == "x"), 50);
+    assert_eq!(recorder.count("w", |sample| sample.name() == "x"), 50);
 }
 
 #[test]
@@ -491,7 +500,7 @@ fn pushes_follow_a_reload_at_once() {
         relay.reload(&config(endpoint)).expect(200);
         push(relay.address, &[], &round(now_ms())).expect(204);
         wait::until_true("the push arrives", LIMIT, || {
-            recorder.count(endpoint.1, |one| one.name() == "x") == 150
+            recorder.count(endpoint.1, |sample| sample.name() == "x") == 150
         });
     }
 }
@@ -520,10 +529,8 @@ fn a_repeated_request_is_no_loss_even_after_a_kill() {
     let Some(store) = Prometheus::start(&[]) else {
         return;
     };
-    let (mut relay, at_ms) = (
-        start(&to_prometheus(&store), &["--shards=2"]),
-        now_ms() - 60_000,
-    );
+    let mut relay = start(&to_prometheus(&store), &["--shards=2"]);
+    let at_ms = now_ms() - 60_000;
     for _ in 0..3 {
         push(relay.address, &[], &round(at_ms)).expect(204);
         assert_nothing_lost(&relay);
@@ -547,10 +554,11 @@ fn a_node_with_a_new_disk_does_not_overtake_its_adopted_pushes() {
     };
     // The adopter pauses for longer between its attempts than a node that has just started.
     let config = to_prometheus(&store).replace("max_backoff: 200ms", "max_backoff: 5s");
-    let (dir, at_ms) = (temp_dir(), now_ms() - 60_000);
+    let dir = temp_dir();
+    let at_ms = now_ms() - 60_000;
     let mut nodes = node::on_loopback(dir.path(), &["a", "b"], &config, &[FLAG]);
     let addresses = node::addresses(&nodes);
-    nodes.iter_mut().for_each(|one| one.start(&addresses));
+    nodes.iter_mut().for_each(|node| node.start(&addresses));
     store.stop();
     push(nodes[1].web, &[], &round(at_ms)).expect(204);
     nodes[1].stop();
@@ -570,9 +578,9 @@ fn a_node_with_a_new_disk_does_not_overtake_its_adopted_pushes() {
 #[test]
 fn adopted_pushes_reach_several_slow_urls_in_order() {
     // Later requests overtake earlier ones, and some must be repeated.
-    let recorder = Recorder::scripted(|number| Answer {
+    let recorder = Recorder::scripted(|number| ScriptedResponse {
         delay: Duration::from_millis(number * 37 % 60),
-        ..Answer::status(if number % 23 == 0 { 503 } else { 204 })
+        ..ScriptedResponse::status(if number % 23 == 0 { 503 } else { 204 })
     });
     let paths = ["a", "b", "c"];
     let config = format!(
@@ -580,10 +588,12 @@ fn adopted_pushes_reach_several_slow_urls_in_order() {
          {{batch_send_deadline: 100ms, max_backoff: 200ms, max_samples_per_send: 50}}}}]",
         paths.map(|path| recorder.url(path))
     );
-    let (dir, from_ms) = (temp_dir(), now_ms() - 60_000);
+    let dir = temp_dir();
+    let from_ms = now_ms() - 60_000;
     let mut nodes = node::on_loopback(dir.path(), &["a", "b"], &config, &[FLAG]);
-    let (addresses, to) = (node::addresses(&nodes), nodes[1].web);
-    nodes.iter_mut().for_each(|one| one.start(&addresses));
+    let addresses = node::addresses(&nodes);
+    let to = nodes[1].web;
+    nodes.iter_mut().for_each(|node| node.start(&addresses));
     let push_scrape = |scrape: i64| {
         let of = |n: u32| {
             let labels = [("__name__", "x"), ("instance", "i"), ("n", &n.to_string())];
@@ -595,7 +605,7 @@ fn adopted_pushes_reach_several_slow_urls_in_order() {
     };
 
     (0..10).for_each(push_scrape);
-    recorder.wait_for("a", 1, |one| one.name() == "x");
+    recorder.wait_for("a", 1, |sample| sample.name() == "x");
     recorder.set_unavailable(true);
     (10..20).for_each(push_scrape);
     nodes[1].stop();
@@ -605,16 +615,17 @@ fn adopted_pushes_reach_several_slow_urls_in_order() {
     recorder.set_unavailable(false);
 
     wait::until_true("the last scrape has arrived", 4 * LIMIT, || {
-        let counts = paths.map(|path| recorder.count(path, |it| it.timestamp_ms == from_ms + 29));
+        let counts =
+            paths.map(|path| recorder.count(path, |sample| sample.timestamp_ms == from_ms + 29));
         counts.iter().sum::<usize>() >= 2 * 400
     });
     for path in paths {
         let mut scrapes = BTreeMap::<String, Vec<i64>>::new();
-        for one in recorder.samples(path) {
-            if let Some(n) = one.label("n") {
+        for sample in recorder.samples(path) {
+            if let Some(n) = sample.label("n") {
                 let own = scrapes.entry(n.to_owned()).or_default();
                 // The adopter repeats what the stopping node had sent only in part.
-                let scrape = one.timestamp_ms - from_ms;
+                let scrape = sample.timestamp_ms - from_ms;
                 if scrape >= 10 || !own.contains(&scrape) {
                     own.push(scrape);
                 }

@@ -46,7 +46,8 @@ fn a_recorded_node_exporter_is_replayed_as_text_and_protobuf() {
     ) else {
         return;
     };
-    let (dir, address) = (temp_dir(), net::free_address());
+    let dir = temp_dir();
+    let address = net::free_address();
     let mut command = Command::new(program);
     command.arg(format!("--web.listen-address={address}"));
     command.args(["--collector.disable-defaults", "--collector.cpu"]);
@@ -61,7 +62,7 @@ fn a_recorded_node_exporter_is_replayed_as_text_and_protobuf() {
     };
     record(&format!("http://{address}/")).expect_message(1, "is this its metrics page?");
     let url = format!("node=http://{address}/metrics");
-    record(&url).expect_message(0, "3 answers in text and 3 in protobuf");
+    record(&url).expect_message(0, "3 responses in text and 3 in protobuf");
     record(&url).expect_message(1, "is taken");
     drop(node);
     let flags =

@@ -1,9 +1,9 @@
 //! Tests remote write to receivers that are down or reject requests: samples must be retried, or
 //! dropped and counted.
 
-mod answers;
 mod away;
 mod changes;
+mod responses;
 mod too_old;
 
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -12,7 +12,7 @@ use std::time::{Duration, Instant};
 
 use ringscrape_tests::engine::Running;
 use ringscrape_tests::exporter::Exporter;
-use ringscrape_tests::recorder::{Answer, Recorder, Sample};
+use ringscrape_tests::recorder::{Recorder, Sample, ScriptedResponse};
 use ringscrape_tests::{net, wait};
 
 use crate::{LIMIT, one_job, ringscrape, start_between, subject};
@@ -45,7 +45,7 @@ fn unreachable_at_first() {
     exporter.wait_for_scrapes(3);
     running.wait_for_metric_like(&["remote", "fail|retri|error|pending"]);
     running.process.wait_for_log(&address.to_string());
-    let recorder = Recorder::scripted_on(address.port(), |_| Answer::status(204));
+    let recorder = Recorder::scripted_on(address.port(), |_| ScriptedResponse::status(204));
     wait_for_all_from_the_first(&mut running, &recorder, 5);
     assert!(running.process.terminate(LIMIT).success());
 }
@@ -62,11 +62,11 @@ fn answer_429_is_retried_after_what_it_asks_for() {
         let mut arrivals = shared.lock().unwrap();
         arrivals.push(Instant::now());
         match arrivals.len() {
-            1 | 2 => Answer {
+            1 | 2 => ScriptedResponse {
                 retry_after: Some(2),
-                ..Answer::status(429)
+                ..ScriptedResponse::status(429)
             },
-            _ => Answer::status(200),
+            _ => ScriptedResponse::status(200),
         }
     });
     let mut running = start_between(engine, &exporter, &recorder);
@@ -88,7 +88,7 @@ fn a_slow_receiver_delays_nothing_but_itself() {
     let shared = Arc::clone(&gate);
     let slow = Recorder::scripted(move |number| {
         let _open = shared.read();
-        Answer::status(if number == 1 { 503 } else { 200 })
+        ScriptedResponse::status(if number == 1 { 503 } else { 200 })
     });
     let closed = gate.write().unwrap();
     let quick = Recorder::start();
@@ -117,8 +117,8 @@ fn answer_400_drops_counts_and_says_why() {
     let refuses = Arc::new(AtomicBool::new(true));
     let script = Arc::clone(&refuses);
     let recorder = Recorder::scripted(move |_| match script.load(Ordering::SeqCst) {
-        true => Answer::status(400).with_body("out of bounds: series x{}"),
-        false => Answer::status(204),
+        true => ScriptedResponse::status(400).with_body("out of bounds: series x{}"),
+        false => ScriptedResponse::status(204),
     });
     let mut running = start_between(engine, &exporter, &recorder);
     running.wait_for_metric_like(&["remote", "fail|drop|reject|refus"]);
@@ -135,8 +135,8 @@ fn a_receiver_that_does_not_take_2_0_gets_all_as_1_0() {
     };
     let exporter = Exporter::counting();
     let recorder = Recorder::scripted(|number| match number {
-        1 => Answer::status(415),
-        _ => Answer::status(204),
+        1 => ScriptedResponse::status(415),
+        _ => ScriptedResponse::status(204),
     });
     let second = "protobuf_message: io.prometheus.write.v2.Request";
     let config = one_job(&recorder.url("w"), exporter.address())
@@ -157,7 +157,7 @@ fn a_receiver_that_does_not_take_2_0_gets_all_as_1_0() {
 fn answer_401_is_shown_as_a_fault_of_the_configuration() {
     let Some(engine) = subject() else { return };
     let exporter = Exporter::counting();
-    let recorder = Recorder::scripted(|_| Answer::status(401).with_body("who are you"));
+    let recorder = Recorder::scripted(|_| ScriptedResponse::status(401).with_body("who are you"));
     let mut running = start_between(engine, &exporter, &recorder);
     running.process.wait_for_line(&["401", "who are you"]);
     assert!(running.process.is_alive());

@@ -15,14 +15,14 @@ fn released_routes_are_served() {
     let mut running = Running::start_temp(engine, config, &[]).ready();
     let mut is_served = |route: &str| {
         let (method, path) = route.split_once(' ').expect("METHOD PATH");
-        let answer = running.send(method, path, "");
-        if path == "/-/quit" && answer.status == 200 {
+        let response = running.send(method, path, "");
+        if path == "/-/quit" && response.status == 200 {
             assert!(running.process.wait(LIMIT).success());
             running.restart();
         }
         // A 404 or 405 from the router has no body, whereas one from a handler has an error
         // message.
-        !(matches!(answer.status, 404 | 405) && answer.body.is_empty())
+        !(matches!(response.status, 404 | 405) && response.body.is_empty())
     };
     assert!(!is_served("GET /api/v1/nothing") && !is_served("DELETE /metrics"));
     let routes = include_str!("../released/routes.txt").lines();
@@ -36,7 +36,8 @@ fn released_routes_are_served() {
 #[test]
 fn the_monitoring_address_serves_only_probes_and_metrics_and_needs_no_password() {
     let Some(engine) = ringscrape() else { return };
-    let (dir, open) = (temp_dir(), Place::Loopback.address(9096));
+    let dir = temp_dir();
+    let open = Place::Loopback.address(9096);
     let file = dir.path().join("web.yml");
     let hash = "$2y$10$X0h1gDsPszWURQaxFh.zoubFi6DXncSjhoQNJgRrnGs7EsimhC7zG";
     write_file(&file, format!("basic_auth_users: {{ann: {hash}}}"));
@@ -48,7 +49,7 @@ fn the_monitoring_address_serves_only_probes_and_metrics_and_needs_no_password()
         let (method, path) = route.split_once(' ').expect("METHOD PATH");
         running.send(method, path, "").expect(401);
         let is_open = ["/-/healthy", "/-/ready", "/metrics"].contains(&path);
-        let answer = http::request(open, method, path, &[]).expect("the node answers");
-        assert_eq!(answer.status, if is_open { 200 } else { 404 }, "{route}");
+        let response = http::request(open, method, path, &[]).expect("the node answers");
+        assert_eq!(response.status, if is_open { 200 } else { 404 }, "{route}");
     }
 }

@@ -11,7 +11,7 @@ use ringscrape_tests::recorder::Recorder;
 use ringscrape_tests::{debian, http, net};
 use serde_json::{Value, json};
 
-/// What `validate.py` answers to `pairs`; `None` if its packages are missing.
+/// What `validate.py` returns for `pairs`; `None` if its packages are missing.
 fn validate(pairs: &[(Value, String)]) -> Option<Vec<Value>> {
     for package in ["python3-jsonschema", "python3-yaml"] {
         debian::program(&format!("/usr/share/doc/{package}/copyright"), package)?;
@@ -96,7 +96,9 @@ fn only_keys(schema: &Value, definitions: &Value) -> Value {
                 return reduced(&definitions[path.trim_start_matches("#/definitions/")]);
             }
             ("$ref", _) | ("additionalProperties", Value::Bool(false)) => inner.clone(),
-            ("properties", _) => entries(inner).map(|(key, it)| (key, reduced(it))).collect(),
+            ("properties", _) => entries(inner)
+                .map(|(key, value)| (key, reduced(value)))
+                .collect(),
             ("items" | "additionalProperties", _) if reduced(inner) != json!({}) => reduced(inner),
             _ => continue,
         };
@@ -112,14 +114,12 @@ fn the_chart_knows_the_keys_of_the_program() {
         env!("CARGO_MANIFEST_DIR"),
         "/../tools/deploy/helm/values.schema.json"
     );
-    let (old, all) = (
-        std::fs::read_to_string(path).unwrap(),
-        &schema["definitions"],
-    );
+    let old = std::fs::read_to_string(path).unwrap();
+    let all = &schema["definitions"];
     let (head, _) = old.rsplit_once("\n    \"config\": ").unwrap();
     let mut new = format!("{head}\n    \"config\": {}", schema["allOf"][0]["else"]);
-    for (name, one) in entries(all).filter(|(name, _)| !name.starts_with("shared.")) {
-        new += &format!(",\n    \"{name}\": {}", only_keys(one, all));
+    for (name, value) in entries(all).filter(|(name, _)| !name.starts_with("shared.")) {
+        new += &format!(",\n    \"{name}\": {}", only_keys(value, all));
     }
     new += "\n  }\n}\n";
     match std::env::var_os("UPDATE_DOCS") {
@@ -147,21 +147,28 @@ fn call(running: &Running, method: &str, path: &str, operation: &Value) -> http:
     let text = |value: &Value| value.as_str().map_or(value.to_string(), str::to_owned);
     let mut url = format!("{path}?");
     let parameters = operation["parameters"].as_array().into_iter().flatten();
-    for one in parameters.filter(|one| !one["example"].is_null()) {
-        let value = String::from_iter(text(&one["example"]).bytes().map(|b| format!("%{b:02X}")));
-        match one["in"] == "path" {
+    for parameter in parameters.filter(|parameter| !parameter["example"].is_null()) {
+        let value = String::from_iter(
+            text(&parameter["example"])
+                .bytes()
+                .map(|b| format!("%{b:02X}")),
+        );
+        match parameter["in"] == "path" {
             true => url = url.replace("{name}", &value),
-            false => url += &format!("{}={value}&", text(&one["name"])),
+            false => url += &format!("{}={value}&", text(&parameter["name"])),
         }
     }
-    let body = entries(&operation["requestBody"]["content"]).map(|(_, one)| text(&one["example"]));
-    let (headers, body) = ([("Accept", "application/json")], String::from_iter(body));
+    let body =
+        entries(&operation["requestBody"]["content"]).map(|(_, value)| text(&value["example"]));
+    let headers = [("Accept", "application/json")];
+    let body = String::from_iter(body);
     http::send(running.address, method, &url, &headers, &body).expect("an answer")
 }
 
 #[test]
-fn the_openapi_file_has_every_route_and_describes_its_answers() {
-    let (exporter, receiver) = (Exporter::counting(), Recorder::start());
+fn the_openapi_file_has_every_route_and_describes_its_responses() {
+    let exporter = Exporter::counting();
+    let receiver = Recorder::start();
     let config = crate::one_job(&receiver.url("w"), exporter.address()).replace(": one", ": shop")
         + "  relabel_configs: [{target_label: team, replacement: a}]\n\
            scraping_service: {enabled: true, kvstore: {store: gossip}}\n";
@@ -187,12 +194,13 @@ fn the_openapi_file_has_every_route_and_describes_its_answers() {
     close(&mut api);
     let mut operations = Vec::new();
     for (path, item) in entries(&api["paths"]) {
-        operations.extend(entries(item).map(|(method, one)| (method.to_uppercase(), path, one)));
+        operations
+            .extend(entries(item).map(|(method, value)| (method.to_uppercase(), path, value)));
     }
 
     let ids = operations
         .iter()
-        .flat_map(|one| one.2["operationId"].as_str());
+        .flat_map(|operation| operation.2["operationId"].as_str());
     assert_eq!(BTreeSet::from_iter(ids).len(), operations.len());
 
     let named = operations
@@ -205,8 +213,8 @@ fn the_openapi_file_has_every_route_and_describes_its_answers() {
             .map(String::from),
     );
     for route in routes.symmetric_difference(&named) {
-        let answer = running.send("GET", route.strip_prefix("GET ").expect(route), "");
-        let is_page = answer.header("location").is_some() || answer.text().contains("<html");
+        let response = running.send("GET", route.strip_prefix("GET ").expect(route), "");
+        let is_page = response.header("location").is_some() || response.text().contains("<html");
         assert!(
             is_page,
             "{route} is in only one of routes.txt and openapi.yaml"
@@ -221,14 +229,14 @@ fn the_openapi_file_has_every_route_and_describes_its_answers() {
             method == "DELETE",
         )
     });
-    operations.dedup_by(|one, other| one.1 == "/-/quit" && other.1 == one.1);
+    operations.dedup_by(|operation, other| operation.1 == "/-/quit" && other.1 == operation.1);
     let mut pairs = Vec::new();
     for (method, path, operation) in &operations {
-        let answer = call(&running, method, path, operation);
-        let what = format!("{method} {path}: {} {}", answer.status, answer.text());
-        let response = &operation["responses"][answer.status.to_string()];
+        let reply = call(&running, method, path, operation);
+        let what = format!("{method} {path}: {} {}", reply.status, reply.text());
+        let response = &operation["responses"][reply.status.to_string()];
         assert!(response.is_object(), "{what}");
-        let kind = answer
+        let kind = reply
             .header("content-type")
             .unwrap_or_default()
             .split(';')
@@ -236,12 +244,13 @@ fn the_openapi_file_has_every_route_and_describes_its_answers() {
             .unwrap();
         let mut schema = response["content"][kind]["schema"].clone();
         assert!(
-            schema.is_object() || answer.body.is_empty(),
+            schema.is_object() || reply.body.is_empty(),
             "{kind} of {what}"
         );
         if kind == "application/json" {
-            (schema["components"], schema["title"]) = (api["components"].clone(), what.into());
-            pairs.push((schema, answer.text()));
+            schema["components"] = api["components"].clone();
+            schema["title"] = what.into();
+            pairs.push((schema, reply.text()));
         }
     }
     for (errors, (schema, _)) in validate(&pairs).unwrap().iter().zip(&pairs) {

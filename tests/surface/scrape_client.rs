@@ -17,7 +17,8 @@ use site::{BASIC, CLIENT, PASSWORD_HASH, Site, TLS, UP, https};
 #[test]
 fn node_exporter_and_prometheus_with_a_web_configuration() {
     let Some(mut site) = Site::new() else { return };
-    let (node, prometheus) = (free_address(), free_address());
+    let node = free_address();
+    let prometheus = free_address();
     let server = "tls_server_config:\n  cert_file: server.pem\n  key_file: server.key\n";
     site.write(
         "node.yml",
@@ -182,7 +183,8 @@ fn nginx_sees_certificates_versions_names_and_header_fields() {
 #[test]
 fn redirects_take_no_secret_to_another_host_or_out_of_tls() {
     let Some(mut site) = Site::new() else { return };
-    let (plain, tls) = (free_address(), free_address());
+    let plain = free_address();
+    let tls = free_address();
     let with = site.demand(
         "$http_authorization,$http_x_a,$http_x_b",
         "Bearer hush,1,hush",

@@ -7,7 +7,7 @@ use ringscrape_tests::command::{assert_contains, command_in, run};
 use ringscrape_tests::engine::{Engine, Running};
 use ringscrape_tests::exporter::{Exporter, Page, Scrape};
 use ringscrape_tests::families::{CONTENT_TYPE, COUNTER, HISTOGRAM, Message, family};
-use ringscrape_tests::recorder::{Answer, Histogram, Recorder, Sample};
+use ringscrape_tests::recorder::{Histogram, Recorder, Sample, ScriptedResponse};
 use ringscrape_tests::server::{Server, answer};
 use ringscrape_tests::wait;
 use ringscrape_tests::write_request_v2::{Series, decode};
@@ -35,7 +35,8 @@ impl Setup {
         page: fn(&Scrape<'_>) -> Page,
     ) -> Self {
         let exporter = Exporter::start(page);
-        let (v1, v2) = (Recorder::start(), Received::default());
+        let v1 = Recorder::start();
+        let v2 = Received::default();
         let receiver = v2_receiver(v2.clone());
         let queue = "queue_config: {batch_send_deadline: 100ms}";
         let mut config = format!(
@@ -62,8 +63,9 @@ impl Setup {
 
     /// Waits for at least `count` matching non-stale samples by remote write 1.0, and returns them.
     fn samples(&self, job: &str, name: &str, count: usize) -> Vec<Sample> {
-        let is_it =
-            |one: &Sample| one.label("job") == Some(job) && one.name() == name && !one.is_stale();
+        let is_it = |sample: &Sample| {
+            sample.label("job") == Some(job) && sample.name() == name && !sample.is_stale()
+        };
         self.v1.wait_for("w", count, is_it);
         self.v1.samples("w").into_iter().filter(is_it).collect()
     }
@@ -73,8 +75,8 @@ impl Setup {
         let found = || -> Vec<Series> {
             let all = self.v2.lock().expect("BUG: never poisoned");
             all.iter()
-                .filter(|one| one.0 == job && one.1 == name)
-                .map(|one| one.2.clone())
+                .filter(|series| series.0 == job && series.1 == name)
+                .map(|series| series.2.clone())
                 .collect()
         };
         wait::until_true(&format!("{name} of {job} arrives"), LIMIT, || {
@@ -96,7 +98,8 @@ fn v2_receiver(received: Received) -> Server {
     Server::start(&[[127, 0, 0, 1].into()], 0, move |request, stream| {
         let body = snap::raw::Decoder::new().decompress_vec(&request.body)?;
         let request = decode(&body).map_err(std::io::Error::other)?;
-        let (mut samples, mut histograms) = (0, 0);
+        let mut samples = 0;
+        let mut histograms = 0;
         for series in &request.series {
             let labels = BTreeMap::from_iter(request.labels(series));
             let label = |name: &str| labels.get(name).cloned().unwrap_or_default();
@@ -127,7 +130,7 @@ fn a_bucket_keeps_its_name_while_its_type_line_comes_and_goes() {
             .windows(2)
             .any(|two| two[0].value() != two[1].value())
     });
-    let names: BTreeSet<_> = samples().into_iter().map(|one| one.labels).collect();
+    let names: BTreeSet<_> = samples().into_iter().map(|sample| sample.labels).collect();
     assert_eq!(names.len(), 1, "{names:?}");
 }
 
@@ -178,7 +181,8 @@ fn failed_scrapes_are_logged_and_never_wait_for_the_file() {
     let head = "  scrape_failure_log_file: all.log";
     let mut setup = Setup::start(head, &jobs, &[], |_| Page::error(503));
     let dir = setup.running.dir();
-    let (all, own) = (dir.join("all.log"), dir.join("own.log"));
+    let all = dir.join("all.log");
+    let own = dir.join("own.log");
     for (path, job) in [(&all, "a"), (&own, "b"), (&own, "b")] {
         let text = || std::fs::read_to_string(path).unwrap_or_default();
         wait::until_true("a line is logged", LIMIT, || {
@@ -220,7 +224,7 @@ fn samples_within_the_out_of_order_window_are_sent() {
     let times: Vec<_> = setup
         .samples("a", "x", 4)
         .iter()
-        .map(|one| one.timestamp_ms)
+        .map(|sample| sample.timestamp_ms)
         .collect();
     assert_eq!(times[..4], [1_000_000, 940_001, 1_000_000, 940_001]);
     setup
@@ -320,7 +324,7 @@ fn classic_histograms_are_converted_by_job_and_by_target() {
         .v1
         .histograms("w")
         .into_iter()
-        .map(|(_, one)| one.numbers.get(&4).copied());
+        .map(|(_, histogram)| histogram.numbers.get(&4).copied());
     assert_eq!(schemas.collect::<BTreeSet<_>>(), [None].into());
 }
 
@@ -331,13 +335,13 @@ fn custom_buckets_are_left_out_when_a_receiver_turns_out_to_take_only_1_0() {
         let is_v2 = request
             .header("content-type")
             .is_some_and(|text| text.contains(".v2."));
-        Answer::status(if is_v2 { 415 } else { 204 })
+        ScriptedResponse::status(if is_v2 { 415 } else { 204 })
     });
     let v2 = "protobuf_message: io.prometheus.write.v2.Request\n  queue_config";
     let config =
         one_job(&recorder.url("w"), exporter.address()).replace("queue_config", v2) + BOTH_FORMS;
     let _running = Running::start_temp(Engine::Ringscrape, &config, &[]);
-    recorder.wait_for("w", 2, |one| one.name() == "h_sum");
+    recorder.wait_for("w", 2, |sample| sample.name() == "h_sum");
     assert_eq!(recorder.histograms("w"), []);
 }
 
@@ -392,7 +396,7 @@ fn a_series_gets_one_zero_at_its_start() {
             (0.0, 1_500_000)
         );
         assert!(
-            samples[1..].iter().all(|one| one.value() == 7.0),
+            samples[1..].iter().all(|sample| sample.value() == 7.0),
             "{samples:?}"
         );
         let series = setup.series(job, "h", 2);

@@ -10,8 +10,8 @@ use serde_json::{Value, json};
 use crate::{LIMIT, ringscrape};
 
 fn data(running: &Running, method: &str, path: &str) -> Value {
-    let answer = running.send(method, &format!("/api/v1/{path}"), "");
-    answer.expect(200).json()["data"].take()
+    let response = running.send(method, &format!("/api/v1/{path}"), "");
+    response.expect(200).json()["data"].take()
 }
 
 /// Waits until `targets` have been scraped, and returns their series.
@@ -24,7 +24,7 @@ fn wait_counted(running: &Running, targets: u64) -> u64 {
     })
 }
 
-/// Answers only to the password, and with the secret `hush` in each body.
+/// Responds only to the password, and with the secret `hush` in each body.
 fn secretive() -> Exporter {
     Exporter::start(|scrape| {
         let with_status = |status, page| Page { status, ..page };
@@ -79,7 +79,7 @@ fn the_body_of_an_error_is_kept_and_a_target_is_fetched_with_its_credentials() {
                 let data = running.send("POST", &path, "").json()["data"].take();
                 let is_timeout = data["error"]
                     .as_str()
-                    .is_some_and(|one| one.contains("deadline"));
+                    .is_some_and(|error| error.contains("deadline"));
                 (data["body"].as_str()?.starts_with(start) && !is_timeout).then_some(data)
             })
         };
@@ -94,8 +94,8 @@ fn the_body_of_an_error_is_kept_and_a_target_is_fetched_with_its_credentials() {
         let last = data(&running, "GET", "target?target=0")["last"].take();
         (last["results"][0] == true && last["scrapes"][3].is_object()).then_some(last)
     });
-    let figures = ["samples", "series", "bytes"].map(|key| &last["scrapes"][0][key]);
-    assert_eq!(figures, [1, 6, 26]);
+    let stats = ["samples", "series", "bytes"].map(|key| &last["scrapes"][0][key]);
+    assert_eq!(stats, [1, 6, 26]);
     wait::until_true("the largest target is listed first", LIMIT, || {
         let first = data(&running, "GET", "cluster/targets?sort=-size")["targets"][0].take();
         first["labels"]["instance"] == "5" && first["bytes"] == 1_107_704 && first["samples"] == 1
@@ -103,8 +103,8 @@ fn the_body_of_an_error_is_kept_and_a_target_is_fetched_with_its_credentials() {
     let foreign = [("Origin", "http://other.example")];
     for (method, path) in &QUOTING[..2] {
         let path = format!("/api/v1/{path}");
-        let answer = http::send(running.address, method, &path, &foreign, "");
-        answer.expect("the node answers").expect(403);
+        let response = http::send(running.address, method, &path, &foreign, "");
+        response.expect("the node answers").expect(403);
         running.send("GET", &path, "").expect(405);
     }
 }
@@ -116,8 +116,8 @@ fn bodies_are_shown_only_with_a_flag() {
     let running = Running::start_command(engine, engine.command(), &job(&exporter)).ready();
     wait_counted(&running, 6);
     for (method, path) in QUOTING {
-        let answer = running.send(method, &format!("/api/v1/{path}"), "");
-        assert_contains(&answer.expect(403).text(), "--web.enable-lifecycle");
+        let response = running.send(method, &format!("/api/v1/{path}"), "");
+        assert_contains(&response.expect(403).text(), "--web.enable-lifecycle");
     }
     wait::until_true("a body is kept, and not shown", LIMIT, || {
         let target = data(&running, "GET", "target?target=1");
@@ -137,8 +137,8 @@ fn seeing_bodies_and_forgetting_nodes_are_each_allowed_alone() {
         let running = Running::start_command(engine, command, &job(&exporter)).ready();
         wait_counted(&running, 6);
         for (method, path) in QUOTING {
-            let answer = running.send(method, &format!("/api/v1/{path}"), "");
-            answer.expect(quoting);
+            let response = running.send(method, &format!("/api/v1/{path}"), "");
+            response.expect(quoting);
         }
         for path in ["/api/v1/cluster/forget?node=x", "/debug/ring?forget=x"] {
             running.send("POST", path, "").expect(forgetting);
@@ -158,12 +158,10 @@ fn a_stored_configuration_is_counted_and_never_quoted() {
     let running = Running::start_temp(engine, config, &[]).ready();
     running.put_config("team", &job(&exporter)).expect(201);
     let from_afar = |query: &str| {
-        let (path, proxied) = (
-            format!("/api/v1/cardinality?{query}"),
-            [("X-Forwarded-For", "192.0.2.1")],
-        );
-        let answer = ringscrape_tests::http::request(running.address, "GET", &path, &proxied);
-        answer.unwrap().expect(200).json()["data"].take()
+        let path = format!("/api/v1/cardinality?{query}");
+        let proxied = [("X-Forwarded-For", "192.0.2.1")];
+        let response = ringscrape_tests::http::request(running.address, "GET", &path, &proxied);
+        response.unwrap().expect(200).json()["data"].take()
     };
     wait::until_true("the series are counted", LIMIT, || {
         from_afar("by=metric")["hiddenSeries"] == 32
@@ -173,8 +171,8 @@ fn a_stored_configuration_is_counted_and_never_quoted() {
         "hush_total",
     );
     for (method, path) in &QUOTING[..3] {
-        let answer = running.send(method, &format!("/api/v1/{path}"), "");
-        assert_contains(&answer.expect(403).text(), "never quoted");
+        let response = running.send(method, &format!("/api/v1/{path}"), "");
+        assert_contains(&response.expect(403).text(), "never quoted");
     }
     for query in [
         "by=metric",

@@ -28,7 +28,10 @@ fn by_pod(recorder: &Recorder, path: &str, name: &str) -> BTreeMap<String, BTree
         if sample.name() == name && !sample.is_stale() {
             let pod = pods.entry(sample.label("pod").unwrap_or_default().to_owned());
             let before = pod.or_default().insert(sample.timestamp_ms, sample.value());
-            assert!(before.is_none_or(|own| own == sample.value()), "{sample:?}");
+            assert!(
+                before.is_none_or(|earlier| earlier == sample.value()),
+                "{sample:?}"
+            );
         }
     }
     pods
@@ -49,7 +52,8 @@ fn a_reload_during_a_scrape_adds_the_new_counters_and_not_those_that_it_reveals(
             _ => "x 1000\n",
         })
     });
-    let (far, address) = (Recorder::start(), exporter.address());
+    let far = Recorder::start();
+    let address = exporter.address();
     let config = |same: &str, other: &str| {
         let job = format!("scrape_offset: 1s, static_configs: [{{targets: ['{address}']}}]");
         format!(
@@ -74,10 +78,10 @@ fn a_reload_during_a_scrape_adds_the_new_counters_and_not_those_that_it_reveals(
         .expect(200);
     is_reloaded.store(true, Relaxed);
     for (age, total) in [("new", 7.0), ("old", 0.0)] {
-        let is_it = |own: &Sample| own.label("age") == Some(age) && !own.is_stale();
+        let is_it = |sample: &Sample| sample.label("age") == Some(age) && !sample.is_stale();
         far.wait_for("w", 2, is_it);
         let last = far.samples("w").into_iter().rfind(is_it);
-        assert_eq!(last.map(|own| own.value()), Some(total), "{age}");
+        assert_eq!(last.map(|sample| sample.value()), Some(total), "{age}");
     }
 }
 
@@ -94,7 +98,9 @@ fn a_total_is_exact_over_a_reload_a_stop_a_kill_and_an_outage() {
         )),
         true => Page::text("requests_total 1000000\nother 1\n"),
     });
-    let (raw, far, dir) = (Recorder::start(), Recorder::start(), temp_dir());
+    let raw = Recorder::start();
+    let far = Recorder::start();
+    let dir = temp_dir();
     let rule = "- {match: requests_total, interval: 1s, without: [instance, pod], \
                 outputs: [total_prometheus, sum]}\n";
     write_file(dir.path().join("rules.yml"), rule);
@@ -120,7 +126,7 @@ fn a_total_is_exact_over_a_reload_a_stop_a_kill_and_an_outage() {
         running.wait_for_metric(inputs, &[], before + 5.0 * TARGETS as f64);
     };
     far.wait_for("w", 2, |sample| sample.name() == TOTAL);
-    raw.wait_for("w", 2 * TARGETS as usize, |own| own.name() == "other");
+    raw.wait_for("w", 2 * TARGETS as usize, |sample| sample.name() == "other");
     far.set_unavailable(true);
     let more = "{name: ups, match: up, interval: 1s, by: [job], outputs: [count_series]}";
     assert_eq!(running.reload(&config(more)).status, 200);
@@ -145,15 +151,21 @@ fn a_total_is_exact_over_a_reload_a_stop_a_kill_and_an_outage() {
         (totals().into_values().last() == raw_increase()).then_some(())
     });
     assert!(totals().values().is_sorted(), "{:?}", totals());
-    let is_sum = |own: &Sample| own.name().ends_with("_pod_sum") && own.value() == 6e6;
+    let is_sum = |sample: &Sample| sample.name().ends_with("_pod_sum") && sample.value() == 6e6;
     far.wait_for("w", 1, is_sum);
-    assert_eq!(far.count("w", |own| own.name() == "requests_total"), 0);
-    assert_eq!(raw.count("w", |own| own.name().contains("aggregation")), 0);
-    assert_eq!(raw.count("w", |own| own.name().contains(':')), 0);
+    assert_eq!(
+        far.count("w", |sample| sample.name() == "requests_total"),
+        0
+    );
+    assert_eq!(
+        raw.count("w", |sample| sample.name().contains("aggregation")),
+        0
+    );
+    assert_eq!(raw.count("w", |sample| sample.name().contains(':')), 0);
     // Within an interval, only a failure, a recovery and each of the two starts add a scrape.
     for times in by_pod(&far, "w", "scrape_samples_scraped").into_values() {
         let is_up = |value: &f64| *value > 0.0;
-        let mut spans = Vec::from_iter(times.iter().map(|(ms, own)| (ms / 2_000, is_up(own))));
+        let mut spans = Vec::from_iter(times.iter().map(|(ms, value)| (ms / 2_000, is_up(value))));
         spans.dedup();
         assert!(times.len() <= spans.len() + 2, "{times:?}");
     }
@@ -189,8 +201,8 @@ fn a_total_is_exact_over_a_reload_a_stop_a_kill_and_an_outage() {
             |row: &serde_json::Value| row["rule"] == "idle" && row["matchesNothing"] == true;
         all.iter().any(is_idle).then_some(())
     });
-    far.wait_for("w", 1, |own| {
-        own.name().starts_with("up:") && own.is_stale()
+    far.wait_for("w", 1, |sample| {
+        sample.name().starts_with("up:") && sample.is_stale()
     });
     assert_eq!(far.violations(), [""; 0]);
 }

@@ -1,4 +1,5 @@
-//! Opens more connections than the web server has room for, and checks that probes are answered.
+//! Opens more connections than the web server has capacity for, and checks that probes are
+//! answered.
 
 use std::io::Write as _;
 use std::net::TcpStream;
@@ -26,7 +27,7 @@ fn probes_and_writes_pass_a_crowd_of_unfinished_requests() {
         }
         let stored = running.put_config(&format!("c{number}"), "scrape_configs: []\n");
         stored.expect(201);
-        // The room was made by eviction, not by a timeout.
+        // The space was made by eviction, not by a timeout.
         let metric = "ringscrape_web_connections_evicted_total";
         evicted = running.wait_for_metric(metric, &[], evicted + 32.0);
     }

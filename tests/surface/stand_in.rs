@@ -22,7 +22,8 @@ fn it_takes_the_port_the_volume_and_the_signal_of_prometheus_and_gives_them_back
         return;
     }
     isolated(|| {
-        let (exporter, receiver) = (Exporter::start(|_| Page::text(PAGE)), Recorder::start());
+        let exporter = Exporter::start(|_| Page::text(PAGE));
+        let receiver = Recorder::start();
         let send_to = |path| {
             write_file(
                 "prometheus.yml",
@@ -73,7 +74,8 @@ fn it_takes_the_port_the_volume_and_the_signal_of_prometheus_and_gives_them_back
 
 #[test]
 fn routes_and_metrics_are_those_of_an_agent() {
-    let (exporter, receiver) = (Exporter::start(|_| Page::text(PAGE)), Recorder::start());
+    let exporter = Exporter::start(|_| Page::text(PAGE));
+    let receiver = Recorder::start();
     let config = one_job(&receiver.url("w"), exporter.address())
         + "  authorization: {credentials: hush}\n  relabel_configs: [{target_label: a, \
            replacement: b}, {source_labels: [c], regex: d, action: drop}, {target_label: e}]";

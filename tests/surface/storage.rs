@@ -181,7 +181,8 @@ fn a_folder_that_turns_read_only_is_reported() {
     // A file system with open files cannot be made read-only, but a mount on top of it can.
     let path = CString::new(disk.0.as_os_str().as_bytes()).unwrap();
     let bind = |flags| {
-        let (path, none) = (path.as_ptr(), std::ptr::null());
+        let path = path.as_ptr();
+        let none = std::ptr::null();
         // SAFETY: the path is a NUL-terminated string that outlives the call; the rest may be null.
         let result = unsafe { libc::mount(path, path, none, libc::MS_BIND | flags, none.cast()) };
         assert_eq!(result, 0, "{}", std::io::Error::last_os_error());

@@ -27,7 +27,8 @@ fn delete(path: &Path) {
 fn survives(cause: &str, harm: impl Fn(&Path)) {
     let Some(engine) = ringscrape() else { return };
     let dir = temp_dir();
-    let (exporter, recorder) = (Exporter::counting(), Recorder::start());
+    let exporter = Exporter::counting();
+    let recorder = Recorder::start();
     recorder.set_unavailable(true);
     let config = one_job(&recorder.url("w"), exporter.address())
         + "scraping_service: {enabled: true, kvstore: {store: local}}\n";
@@ -77,8 +78,8 @@ fn survives(cause: &str, harm: impl Fn(&Path)) {
     recorder.set_unavailable(false);
     running.restart();
     // Samples are sent in order, so the backlog is complete once a new one arrives.
-    recorder.wait_for("w", 1, |one| {
-        one.name() == "x" && one.value() > both_runs as f64
+    recorder.wait_for("w", 1, |sample| {
+        sample.name() == "x" && sample.value() > both_runs as f64
     });
     let mut arrived = recorder.values("w", "x");
     arrived.dedup();
@@ -112,7 +113,8 @@ fn a_folder_that_is_swapped_for_another_is_written_anew() {
         fs::write(shard.join(format!("{:020}.wal", 1)), [7; 500]).unwrap();
         let [a, b] = [data, &other]
             .map(|path| std::ffi::CString::new(path.as_os_str().as_encoded_bytes()).unwrap());
-        let (here, swap) = (libc::AT_FDCWD, libc::RENAME_EXCHANGE);
+        let here = libc::AT_FDCWD;
+        let swap = libc::RENAME_EXCHANGE;
         // SAFETY: both pointers are to NUL-terminated strings that outlive the call.
         let result = unsafe { libc::renameat2(here, a.as_ptr(), here, b.as_ptr(), swap) };
         assert_eq!(result, 0, "{}", std::io::Error::last_os_error());
@@ -137,15 +139,17 @@ fn deleted_segments_are_written_anew() {
 fn a_folder_that_cannot_be_made_again_stops_no_sending_and_fails_a_stop_that_loses_samples() {
     let Some(engine) = ringscrape() else { return };
     let dir = temp_dir();
-    let (exporter, recorder) = (Exporter::counting(), Recorder::start());
+    let exporter = Exporter::counting();
+    let recorder = Recorder::start();
     let config = one_job(&recorder.url("w"), exporter.address());
     // The storage path is a link, so that a file can take its place in one step.
-    let (data, link) = (dir.path().join("data"), dir.path().join("link"));
+    let data = dir.path().join("data");
+    let link = dir.path().join("link");
     fs::create_dir(dir.path().join("real")).unwrap();
     std::os::unix::fs::symlink("real", &data).unwrap();
     let flags = ["--shards=1", "--remote.flush-deadline=1s"];
     let mut running = Running::start(engine, dir.path(), &config, &flags).ready();
-    recorder.wait_for("w", 1, |one| one.name() == "x");
+    recorder.wait_for("w", 1, |sample| sample.name() == "x");
     std::os::unix::fs::symlink("config.yml", &link).unwrap();
     fs::rename(link, data).unwrap();
 
@@ -161,7 +165,9 @@ fn a_folder_that_cannot_be_made_again_stops_no_sending_and_fails_a_stop_that_los
             .contains("\nringscrape_storage_usable 0\n")
     });
     let scrapes = exporter.scrapes() as f64;
-    recorder.wait_for("w", 1, |one| one.name() == "x" && one.value() > scrapes);
+    recorder.wait_for("w", 1, |sample| {
+        sample.name() == "x" && sample.value() > scrapes
+    });
     recorder.set_unavailable(true);
     exporter.wait_for_scrapes(exporter.scrapes() + 3);
     assert_eq!(running.process.terminate(LIMIT).code(), Some(1));
@@ -171,7 +177,8 @@ fn a_folder_that_cannot_be_made_again_stops_no_sending_and_fails_a_stop_that_los
 #[test]
 fn segments_that_were_not_open_are_counted_as_lost_and_the_others_are_sent() {
     let Some(engine) = ringscrape() else { return };
-    let (exporter, recorder) = (Exporter::counting(), Recorder::start());
+    let exporter = Exporter::counting();
+    let recorder = Recorder::start();
     recorder.set_unavailable(true);
     let config = one_job(&recorder.url("w"), exporter.address());
     // With this limit four segments are kept open. Each run writes one.
@@ -201,7 +208,9 @@ fn segments_that_were_not_open_are_counted_as_lost_and_the_others_are_sent() {
     running.process.wait_for_log(RESTORED);
     let scrapes = exporter.scrapes() as f64;
     recorder.set_unavailable(false);
-    recorder.wait_for("w", 1, |one| one.name() == "x" && one.value() > scrapes);
+    recorder.wait_for("w", 1, |sample| {
+        sample.name() == "x" && sample.value() > scrapes
+    });
     let arrived = recorder.values("w", "x");
     for run in scrapes_by_run.windows(2) {
         let is_of_run = |number: &u64| run[0] < *number && *number <= run[1];

@@ -24,7 +24,9 @@ fn stored(job: &str, exporter: &Exporter, urls: &[String]) -> String {
 
 #[test]
 fn a_status_has_the_error_and_the_lag_of_its_own_receiver() {
-    let (exporter, good, bad) = (Exporter::counting(), Recorder::start(), Recorder::start());
+    let exporter = Exporter::counting();
+    let good = Recorder::start();
+    let bad = Recorder::start();
     bad.set_unavailable(true);
     let running = Running::start_temp(Engine::Ringscrape, SERVICE, &[]).ready();
     for (name, urls) in [
@@ -45,7 +47,7 @@ fn a_status_has_the_error_and_the_lag_of_its_own_receiver() {
     let error = |name| data(&format!("/{name}/status"))["receiver_error"].to_string();
     wait::until_true("the failure shows", LIMIT, || {
         let listed = data("?status=true")["items"][0]["status"].take();
-        error("bad").contains("answers 503") && listed["lag_ms"].as_u64() > Some(1_000)
+        error("bad").contains("responds with 503") && listed["lag_ms"].as_u64() > Some(1_000)
     });
     assert_eq!(error("good"), r#""""#);
     assert_contains(&error("none"), "nothing is sent");
@@ -63,10 +65,8 @@ fn a_status_has_the_error_and_the_lag_of_its_own_receiver() {
 
 #[test]
 fn only_the_role_write_sees_the_series() {
-    let (dir, exporter) = (
-        temp_dir(),
-        Exporter::start(|_| Page::text("hush{a=\"b\"} 1\n")),
-    );
+    let dir = temp_dir();
+    let exporter = Exporter::start(|_| Page::text("hush{a=\"b\"} 1\n"));
     let line = |role: &str| {
         write_file(dir.path().join(role), role);
         let hash = openssl::sha::sha256(role.as_bytes()).map(|byte| format!("{byte:02x}"));
@@ -99,7 +99,8 @@ fn only_the_role_write_sees_the_series() {
 
 #[test]
 fn stored_jobs_keep_grafana_agents_series_once_its_file_is_converted() {
-    let (dir, file) = (temp_dir(), format!("metrics: {{{SERVICE}}}"));
+    let dir = temp_dir();
+    let file = format!("metrics: {{{SERVICE}}}");
     write_file(dir.path().join("a.yaml"), &file);
     let converted = run(cli(&["convert", "agent", "a.yaml"]).current_dir(&dir)).expect(0);
     assert_contains(&converted.stdout, "instance_default_port: true");

@@ -22,7 +22,8 @@ fn config(interval: &str, groups: Value, recorder: &Recorder) -> String {
 fn a_scrape_that_runs_when_its_target_is_removed_is_delivered_before_the_markers() {
     let Some(engine) = ringscrape() else { return };
     let [is_asked, is_removed] = [(); 2].map(|()| Arc::new(AtomicBool::new(false)));
-    let (asked, removed) = (is_asked.clone(), is_removed.clone());
+    let asked = is_asked.clone();
+    let removed = is_removed.clone();
     let exporter = Exporter::start(move |_| {
         asked.store(true, SeqCst);
         wait::until_true("the target is removed", LIMIT, || removed.load(SeqCst));

@@ -7,7 +7,7 @@ use std::time::Duration;
 use ringscrape_tests::command::assert_contains;
 use ringscrape_tests::engine::{Engine, Running};
 use ringscrape_tests::exporter::{Exporter, Fault, Page};
-use ringscrape_tests::recorder::{Answer, Recorder, Sample};
+use ringscrape_tests::recorder::{Recorder, Sample, ScriptedResponse};
 use ringscrape_tests::wait;
 use serde_json::Value;
 
@@ -253,14 +253,16 @@ fn a_target_that_recovers_is_up_again_with_no_error() {
 #[test]
 fn a_response_that_came_in_time_counts_after_a_pause_of_the_process() {
     let Some(engine) = ringscrape() else { return };
-    let (is_asked, gate) = (Arc::new(AtomicBool::new(false)), Arc::new(RwLock::new(())));
-    let (shared, closed) = ((is_asked.clone(), gate.clone()), gate.write().unwrap());
+    let is_asked = Arc::new(AtomicBool::new(false));
+    let gate = Arc::new(RwLock::new(()));
+    let shared = (is_asked.clone(), gate.clone());
+    let closed = gate.write().unwrap();
     let exporter = Exporter::start(move |scrape| {
         shared.0.store(true, Ordering::Relaxed);
         let _open = shared.1.read();
         Page::text(format!("x {}\n", scrape.number))
     });
-    let recorder = Recorder::scripted(|_| Answer::status(204));
+    let recorder = Recorder::scripted(|_| ScriptedResponse::status(204));
     let config = one_job(&recorder.url("w"), exporter.address())
         .replace("1s, scrape_timeout: 900ms", "5s, scrape_timeout: 5s");
     let mut running = Running::start_temp(engine, &config, &[]).ready();

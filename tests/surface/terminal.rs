@@ -14,7 +14,7 @@ const STEERING: &str = r"\e[2J\x9b2J\a\nforged";
 #[track_caller]
 fn assert_is_text(output: &str) {
     assert_contains(output, "forged");
-    let is_raw = |one: char| one.is_control() && one != '\n';
+    let is_raw = |character: char| character.is_control() && character != '\n';
     assert!(
         !output.contains(is_raw) && !output.contains("\nforged"),
         "{output:?}"
@@ -65,7 +65,8 @@ fn the_log_and_commands_escape_labels() {
     let exporter = Exporter::start(|_| Page::text("m 1\n"));
     let receiver = Recorder::start();
     receiver.set_unavailable(true);
-    let (target, url) = (exporter.address().to_string(), receiver.url("w"));
+    let target = exporter.address().to_string();
+    let url = receiver.url("w");
     let config = format!(
         "remote_write: [{{url: '{url}'}}]
 scrape_configs:

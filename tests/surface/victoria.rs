@@ -18,10 +18,10 @@ const SCRAPES: u64 = 4;
 
 /// The values of the metric `x` that VictoriaMetrics has stored, in order.
 fn stored(address: SocketAddr) -> Vec<f64> {
-    let Ok(answer) = http::get(address, "/api/v1/export?match%5B%5D=x") else {
+    let Ok(response) = http::get(address, "/api/v1/export?match%5B%5D=x") else {
         return Vec::new();
     };
-    let text = answer.text();
+    let text = response.text();
     let lines = text.lines().filter_map(|line| {
         let line: serde_json::Value = serde_json::from_str(line).ok()?;
         line["values"].as_array().cloned()

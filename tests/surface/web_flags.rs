@@ -6,7 +6,7 @@ use ringscrape_tests::{http, net};
 
 use crate::LIMIT;
 
-/// Starts ringscrape and waits until `{prefix}/-/ready` answers 200.
+/// Starts ringscrape and waits until `{prefix}/-/ready` returns 200.
 fn start(flags: &[&str], prefix: &str) -> Running {
     let mut running = Running::start_temp(Engine::Ringscrape, "", flags);
     let ready = || http::get(running.address, &format!("{prefix}/-/ready"));
@@ -15,8 +15,8 @@ fn start(flags: &[&str], prefix: &str) -> Running {
 }
 
 fn location(running: &Running, path: &str) -> String {
-    let answer = running.send("GET", path, "");
-    answer.header("location").expect("a redirect").to_owned()
+    let response = running.send("GET", path, "");
+    response.header("location").expect("a redirect").to_owned()
 }
 
 #[test]
@@ -42,13 +42,13 @@ fn all_routes_are_under_the_path_of_the_external_url() {
     assert_eq!(location(&running, "/a/b"), "/a/b/");
     assert_eq!(location(&running, "/a/b/clustering"), "/a/b/cluster");
     for (origin, status) in [("https://proxy.test", 200), ("https://other.test", 403)] {
-        let answer = http::request(
+        let response = http::request(
             running.address,
             "POST",
             "/a/b/-/reload",
             &[("Origin", origin)],
         );
-        assert_eq!(answer.expect("an answer").status, status, "{origin}");
+        assert_eq!(response.expect("an answer").status, status, "{origin}");
     }
 }
 

@@ -10,7 +10,7 @@ use ringscrape_tests::engine::{Engine, Running};
 use ringscrape_tests::exporter::{Exporter, Page};
 use ringscrape_tests::files::{temp_dir, write_file};
 use ringscrape_tests::net;
-use ringscrape_tests::recorder::{Answer, Recorder};
+use ringscrape_tests::recorder::{Recorder, ScriptedResponse};
 use serde_json::json;
 use tempfile::TempDir;
 
@@ -18,11 +18,11 @@ use crate::wal_with as wal;
 
 /// Timeout for every wait in these tests.
 const LIMIT: Duration = Duration::from_secs(60);
-/// The minimum number of scrapes in the Prometheus agent's write-ahead log.
+/// The minimum number of scrapes in the Prometheus agent's WAL.
 const SCRAPES: u64 = 8;
 const SERIES: u64 = 40;
 
-/// The write-ahead log of a stopped Prometheus agent, and the number of scrapes served to it.
+/// The WAL of a stopped Prometheus agent, and the number of scrapes served to it.
 struct Backlog {
     dir: TempDir,
     scrapes: u64,
@@ -58,7 +58,7 @@ impl Backlog {
         let flags = ["--storage.remote.flush-deadline=1s"];
         let mut agent = Running::start(Engine::Agent, dir.path(), &config, &flags).ready();
         exporter.wait_for_scrapes(SCRAPES);
-        // A dry run can read the write-ahead log while the Prometheus agent is still running.
+        // A dry run can read the WAL while the Prometheus agent is still running.
         let to = format!("--remote-write.url=http://{}/", net::free_address());
         let dry_run = ["import", "--since=0", "--dry-run", "--output=json"];
         let output = wal(&dry_run, &dir.path().join("data"), &[&to]);
@@ -116,19 +116,19 @@ fn the_backlog_of_an_agent_arrives_whole_and_in_order() {
         return;
     };
     let recorder = Recorder::scripted(|request| match request {
-        1 => Answer::status(503),
-        3 => Answer {
+        1 => ScriptedResponse::status(503),
+        3 => ScriptedResponse {
             retry_after: Some(1),
-            ..Answer::status(429)
+            ..ScriptedResponse::status(429)
         },
-        _ => Answer::status(204),
+        _ => ScriptedResponse::status(204),
     });
     let all = import(&backlog.data(), &[&url(&recorder, "all"), "--since=0"], 0);
     let found = arrived(&recorder, "all");
     assert_eq!(found.len() as u64, SERIES);
     let wanted: Vec<u64> = (1..=backlog.scrapes).collect();
     for (series, values) in &found {
-        // The last scrape may have been served but not yet written to the log when the Prometheus
+        // The last scrape may have been served but not yet written to the WAL when the Prometheus
         // agent stopped.
         let logged = &wanted[..values.len().max(wanted.len() - 1)];
         assert_eq!(values, logged, "series {series}");

@@ -1,4 +1,4 @@
-//! Fills a size-limited write-ahead log while a receiver is down, and checks that a warning comes
+//! Fills a size-limited WAL while a receiver is down, and checks that a warning comes
 //! before any loss and that the loss is counted.
 
 use std::process::Command;
@@ -7,7 +7,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use ringscrape_tests::engine::{Engine, Running, ringscrape, sum_of_metric};
-use ringscrape_tests::recorder::{self, Answer, Recorder};
+use ringscrape_tests::recorder::{self, Recorder, ScriptedResponse};
 use ringscrape_tests::{net, wait};
 
 /// Timeout for every wait in these tests.
@@ -59,7 +59,8 @@ fn a_cap_is_announced_at_80_percent_and_the_warning_ends() {
 
 #[test]
 fn the_books_balance_with_rules_an_outage_and_a_cap_and_the_check_tells_of_the_loss() {
-    let (exporter, recorder) = (crate::noisy_exporter(SERIES), Recorder::start());
+    let exporter = crate::noisy_exporter(SERIES);
+    let recorder = Recorder::start();
     let config = format!(
         "global: {{scrape_interval: 250ms, scrape_timeout: 250ms}}\n\
          remote_write:\n- {{url: '{}', name: main, \
@@ -135,9 +136,9 @@ fn retention_counts_only_the_samples_of_the_target_that_kept_the_segment() {
     let takes_all = is_repaired.clone();
     let recorder = Recorder::judging(move |request| {
         let series = recorder::decode(request).unwrap();
-        let mut labels = series.iter().flat_map(|one| one.labels.iter());
+        let mut labels = series.iter().flat_map(|series| series.labels.iter());
         let is_bad = labels.any(|(_, value)| value == "bad") && !takes_all.load(Ordering::SeqCst);
-        Answer::status(if is_bad { 401 } else { 204 })
+        ScriptedResponse::status(if is_bad { 401 } else { 204 })
     });
     let small = crate::noisy_exporter(1);
     let config = format!(
@@ -162,7 +163,7 @@ fn retention_counts_only_the_samples_of_the_target_that_kept_the_segment() {
         let step = now - std::mem::replace(&mut before, now);
         (1.0..SERIES as f64).contains(&step).then_some(())
     });
-    // The books are exact once the queue has read the whole log. The log also counts deleted
+    // The books are exact once the queue has read the whole WAL. The WAL also counts deleted
     // samples that were in a request.
     is_repaired.store(true, Ordering::SeqCst);
     wait::until("the loss is booked", LIMIT, state, || {
@@ -174,7 +175,7 @@ fn retention_counts_only_the_samples_of_the_target_that_kept_the_segment() {
 
 /// Series per scrape, including the `number` series that counts scrapes.
 const SERIES: u64 = 4_000;
-/// The minimum size of one scrape in the log, since its values do not compress.
+/// The minimum size of one scrape in the WAL, since its values do not compress.
 const SCRAPE_BYTES: u64 = 8 * SERIES;
 
 #[test]
@@ -213,12 +214,12 @@ fn an_endpoint_with_a_cap_of_its_own_loses_its_oldest_samples_and_no_other_does(
         said("near the cap") && said("a cap deleted samples"),
         "{log}"
     );
-    // The closed segment files stay within the log's size limit, and at most one more segment is
+    // The closed segment files stay within the WAL's size limit, and at most one more segment is
     // open.
     let bytes = running.metric("ringscrape_wal_disk_bytes", &[]);
     assert!(bytes < f64::from(3 << 20), "{bytes}");
 
-    let back = Recorder::scripted_on(port, |_| Answer::status(204));
+    let back = Recorder::scripted_on(port, |_| ScriptedResponse::status(204));
     let numbers = |recorder: &Recorder, path| recorder.values(path, "number");
     let last = numbers(&healthy, "w").last().copied().unwrap_or_default() + 2;
     let state = || format!("{:?} until {last}", numbers(&back, "d"));
@@ -228,16 +229,20 @@ fn an_endpoint_with_a_cap_of_its_own_loses_its_oldest_samples_and_no_other_does(
     wait::until("the other one too", LIMIT, state, || {
         (numbers(&healthy, "w").last() >= Some(&last)).then_some(())
     });
-    let (got, all) = (numbers(&back, "d"), numbers(&healthy, "w"));
+    let got = numbers(&back, "d");
+    let all = numbers(&healthy, "w");
     assert!(got.windows(2).all(|pair| pair[0] < pair[1]), "{got:?}");
-    let missing: Vec<u64> = (all.iter().copied())
+    let missing: Vec<u64> = all
+        .iter()
+        .copied()
         .filter(|number| *number <= last && got.binary_search(number).is_err())
         .collect();
     // The newest 2 MB arrived, and every lost sample was counted. The count is approximate because
     // of partly sent scrapes and the five automatic series.
     let kept = got.iter().filter(|number| **number <= last).count() as u64;
     assert!(kept * SCRAPE_BYTES > 3 << 19, "{kept} of {last}");
-    let (missing, lost) = (missing.len() as f64 * (SERIES + 5) as f64, lost());
+    let missing = missing.len() as f64 * (SERIES + 5) as f64;
+    let lost = lost();
     let difference = (missing - lost).abs();
     assert!(
         difference <= 2.0 * SERIES as f64,

@@ -1,5 +1,5 @@
 //! Adds, removes and changes remote-write endpoints with a backlog, and checks that each resumes at
-//! its saved position in the write-ahead log.
+//! its saved position in the WAL.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::RangeInclusive;
@@ -10,7 +10,7 @@ use ringscrape_tests::command::{assert_contains, cli, run};
 use ringscrape_tests::engine::{Engine, Running};
 use ringscrape_tests::exporter::Exporter;
 use ringscrape_tests::files::{temp_dir, write_file};
-use ringscrape_tests::recorder::{Answer, Recorder, decode};
+use ringscrape_tests::recorder::{Recorder, ScriptedResponse, decode};
 use ringscrape_tests::{net, wait};
 use tempfile::TempDir;
 
@@ -54,11 +54,11 @@ impl Setup {
         running.reload(&self.config(endpoints)).expect(200);
     }
 
-    /// Waits until `count` more scrapes have been written to the log file.
-    fn log_more(&self, running: &Running, count: f64) {
+    /// Waits until `count` more scrapes have been written to the WAL file.
+    fn append_more(&self, running: &Running, count: f64) {
         let records = "ringscrape_wal_records_total";
         running.wait_for_metric(records, &[], running.metric(records, &[]) + count);
-        // Records are flushed within a quarter of a second, and the endpoints' positions in the log
+        // Records are flushed within a quarter of a second, and the endpoints' positions in the WAL
         // within a second.
         std::thread::sleep(Duration::from_millis(1_500));
     }
@@ -103,7 +103,7 @@ fn a_new_endpoint_begins_now_or_at_the_oldest_also_after_a_kill() {
     let setup = Setup::new();
     let dead = format!("- {{url: '{}', name: dead}}\n", setup.dead);
     let mut running = setup.start(&dead);
-    setup.log_more(&running, 10.0);
+    setup.append_more(&running, 10.0);
     let added_at = setup.exporter.scrapes();
     let both = format!(
         "{dead}- {{url: '{}', name: all, start_at: oldest}}\n- {{url: '{}', name: new}}\n",
@@ -132,7 +132,7 @@ fn a_new_endpoint_begins_now_or_at_the_oldest_also_after_a_kill() {
     // Remove the endpoint and add it back: it must miss only the scrapes in between.
     let gone_at = setup.exporter.scrapes();
     setup.reload(&running, &dead);
-    setup.log_more(&running, 5.0);
+    setup.append_more(&running, 5.0);
     let back_at = setup.exporter.scrapes();
     setup.reload(&running, &both);
     setup.wait_for_all("all", killed_again_at + 2, &[gone_at..=back_at + 1]);
@@ -154,11 +154,11 @@ fn a_renamed_or_recredentialed_endpoint_goes_on_where_it_stood() {
     // Start with an unreachable endpoint that has no name and has credentials in its URL.
     let port = net::free_address().port();
     let mut running = setup.start(&format!("- {{url: 'http://u:p@127.0.0.1:{port}/w'}}\n"));
-    setup.log_more(&running, 10.0);
+    setup.append_more(&running, 10.0);
     // Reload with new credentials and a name, then kill the engine.
     let named = format!("- {{url: 'http://u:q@127.0.0.1:{port}/w', name: first}}\n");
     setup.reload(&running, &named);
-    setup.log_more(&running, 5.0);
+    setup.append_more(&running, 5.0);
     running.process.kill();
     let killed_at = setup.exporter.scrapes();
     // Restart with another name and the URL of the running receiver.
@@ -177,12 +177,12 @@ fn a_restart_gives_the_backlog_to_a_new_url_but_not_to_another_tenant() {
         let entry =
             |url: &str, id: &str| format!("- {{url: '{url}', headers: {{X-Scope-OrgID: {id}}}}}\n");
         let mut running = setup.start(&entry(&setup.dead, "a"));
-        setup.log_more(&running, 10.0);
+        setup.append_more(&running, 10.0);
         assert!(running.process.terminate(LIMIT).success());
         let stopped_at = setup.exporter.scrapes();
         let running = setup.start(&entry(&setup.recorder.url("w"), tenant));
-        setup.recorder.wait_for("w", 1, |one| {
-            one.name() == "x" && one.value() > stopped_at as f64
+        setup.recorder.wait_for("w", 1, |sample| {
+            sample.name() == "x" && sample.value() > stopped_at as f64
         });
         assert_eq!(setup.arrived("w")[0] <= 5, continues);
         assert_eq!(
@@ -197,7 +197,7 @@ fn wal_send_keeps_what_is_refused_as_out_of_order_for_another_run() {
     let setup = Setup::new();
     let entry = |url: &str| format!("- {{url: '{url}'}}\n");
     let mut running = setup.start(&entry(&setup.dead));
-    setup.log_more(&running, 10.0);
+    setup.append_more(&running, 10.0);
     assert!(running.process.terminate(LIMIT).success());
     let send = |to: &Recorder| {
         write_file(
@@ -207,7 +207,7 @@ fn wal_send_keeps_what_is_refused_as_out_of_order_for_another_run() {
         run(cli(&["wal", "send", "data", "--config.file=send.yml"]).current_dir(&setup.dir))
     };
     for text in ["err-mimir-sample-timestamp-too-old", "out of order sample"] {
-        let strict = Recorder::scripted(move |_| Answer::status(400).with_body(text));
+        let strict = Recorder::scripted(move |_| ScriptedResponse::status(400).with_body(text));
         assert_contains(&send(&strict).expect(1).text(), "stay in the WAL");
     }
     send(&setup.recorder).expect(0);
@@ -225,21 +225,21 @@ fn sorting_by(header: &'static str, down: &'static str) -> (Recorder, Accepted) 
     let recorder = Recorder::judging(move |request| {
         let owner = request.header(header).unwrap_or_default();
         if owner == down {
-            return Answer::status(503);
+            return ScriptedResponse::status(503);
         }
         let mut series = decode(request).expect("a valid request");
-        series.retain(|one| one.labels.iter().any(|(_, value)| value == "x"));
-        let samples = series.iter().flat_map(|one| &one.samples);
+        series.retain(|series| series.labels.iter().any(|(_, value)| value == "x"));
+        let samples = series.iter().flat_map(|series| &series.samples);
         let numbers = samples
-            .map(|one| f64::from_bits(one.0))
-            .filter(|it| !it.is_nan());
+            .map(|sample| f64::from_bits(sample.0))
+            .filter(|value| !value.is_nan());
         shared
             .lock()
             .expect("no panic")
             .entry(owner.to_owned())
             .or_default()
-            .extend(numbers.map(|it| it as u64));
-        Answer::status(204)
+            .extend(numbers.map(|number| number as u64));
+        ScriptedResponse::status(204)
     });
     (recorder, accepted)
 }
@@ -265,7 +265,7 @@ fn a_new_tenant_gets_the_backlog_only_by_former_names() {
         format!("- {{url: '{url}', headers: {{Thanos-Tenant: {id}}}, {PROMPT}, {more}}}\n")
     };
     let mut running = setup.start(&entry("a", ""));
-    setup.log_more(&running, 5.0);
+    setup.append_more(&running, 5.0);
     let changed_at = setup.exporter.scrapes();
     setup.reload(&running, &entry("b", ""));
     assert!(first_of(&setup, &accepted, "b") >= changed_at);
@@ -296,7 +296,7 @@ fn two_unnamed_endpoints_with_one_url_keep_their_backlogs_in_a_new_order() {
     let url = recorder.url("w");
     let entry = |token: &str| format!("- {{url: '{url}', bearer_token: {token}, {PROMPT}}}\n");
     let mut running = setup.start(&entry("expired"));
-    setup.log_more(&running, 5.0);
+    setup.append_more(&running, 5.0);
     let added_at = setup.exporter.scrapes();
     setup.reload(&running, &["other", "expired"].map(entry).concat());
     first_of(&setup, &accepted, "Bearer other");

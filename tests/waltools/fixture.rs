@@ -1,4 +1,4 @@
-//! Generates a storage directory whose write-ahead log holds scrapes with known times and values.
+//! Generates a storage directory whose WAL holds scrapes with known times and values.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -32,14 +32,14 @@ impl Fixture {
         let dir = temp_dir();
         let shard = dir.path().join("wal/shard-000");
         std::fs::create_dir_all(&shard).expect("cannot make a directory");
-        let mut log = ShardLog::new(
+        let mut wal = ShardLog::new(
             LogOptions {
                 salt: 5,
                 ..LogOptions::default()
             },
             1,
         );
-        log.adopt(Default::default());
+        wal.adopt(Default::default());
         let targets = [target(0), target(1)];
         let routes = [route(&["first"]), route(&["first", "second"])];
         let layout = layout();
@@ -47,7 +47,7 @@ impl Fixture {
         for number in 0..scrapes {
             let at_ms = BEGIN_MS + 10_000 * i64::from(number);
             let which = number as usize % 2;
-            positions.push(log.append(
+            positions.push(wal.append(
                 Arc::new(Scrape {
                     target: targets[which].clone(),
                     route: routes[which].clone(),
@@ -60,11 +60,11 @@ impl Fixture {
                 at_ms,
             ));
             if number % 10 == 9 {
-                log.close();
+                wal.close();
             }
         }
-        log.close();
-        for write in log.take_writes(BEGIN_MS) {
+        wal.close();
+        for write in wal.take_writes(BEGIN_MS) {
             if let Write::Bytes {
                 segment,
                 offset,
@@ -89,7 +89,7 @@ impl Fixture {
         self.path().join(format!("wal/shard-000/{number:020}.wal"))
     }
 
-    /// Saves the endpoints' positions in the log (cursors), each given as (endpoint, acknowledged
+    /// Saves the endpoints' positions in the WAL (cursors), each given as (endpoint, acknowledged
     /// position, highest sent position).
     pub(crate) fn save_cursors(&self, cursors: &[(&str, Position, Position)]) {
         let mut set = CursorSet::default();
@@ -131,7 +131,7 @@ fn route(endpoints: &[&str]) -> Arc<Route> {
     })
 }
 
-/// The list of a target's series as the log stores it: `up` and `load`, each carrying both target
+/// The list of a target's series as the WAL stores it: `up` and `load`, each carrying both target
 /// labels.
 fn layout() -> Arc<Layout> {
     let mut bytes = Vec::new();

@@ -1,4 +1,4 @@
-//! Runs each `wal` command on a generated log, and compares its output word for word.
+//! Runs each `wal` command on a generated WAL, and compares its output word for word.
 
 use std::path::Path;
 

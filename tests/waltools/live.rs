@@ -39,7 +39,7 @@ fn a_running_log_is_read_and_not_disturbed() {
         Running::start(Engine::Ringscrape, dir.path(), &config, &["--shards=1"]).ready();
     let data = dir.path().join("data");
     running.wait_for_metric("ringscrape_wal_records_total", &[], 10.0);
-    // Run the commands repeatedly while the log grows.
+    // Run the commands repeatedly while the WAL grows.
     let end = std::time::Instant::now() + Duration::from_secs(4);
     let mut seen = 0;
     while std::time::Instant::now() < end {
@@ -77,7 +77,7 @@ fn a_running_log_is_read_and_not_disturbed() {
     wal(&["cut", "--before=0s", "--yes"], &data)
         .expect_message(3, "in use, locked by another ringscrape");
 
-    // Once the receiver recovers, everything in the log arrives in order.
+    // Once the receiver recovers, everything in the WAL arrives in order.
     recorder.set_unavailable(false);
     let id = running.process.id();
     assert!(running.process.is_alive(), "process {id} ended");

@@ -43,9 +43,9 @@ fn json(arguments: &[&str], dir: &Path, code: i32) -> serde_json::Value {
 fn noisy_exporter(series: u64) -> Exporter {
     Exporter::start(move |scrape| {
         let mut page = format!("number {}\n", scrape.number);
-        for one in 1..series {
-            let value = (scrape.number * 7_919 + one) as f64 / 7.0;
-            page += &format!("x{{series=\"{one}\"}} {value}\n");
+        for index in 1..series {
+            let value = (scrape.number * 7_919 + index) as f64 / 7.0;
+            page += &format!("x{{series=\"{index}\"}} {value}\n");
         }
         Page::text(page)
     })

@@ -68,7 +68,9 @@ fn a_segment_with_a_newer_header_or_newer_records_is_kept_for_wal_send() {
         raise(&mut bytes);
         fs::write(data.join(SEGMENT), &bytes).unwrap();
         running.restart();
-        (running.process).wait_for_line(&["a newer ringscrape wrote", SEGMENT]);
+        running
+            .process
+            .wait_for_line(&["a newer ringscrape wrote", SEGMENT]);
         recorder.wait_for("w", 3, |sample| sample.name() == "up");
         assert!(running.process.terminate(LIMIT).success());
         assert!(recorder.values("w", "number").is_empty());
@@ -90,7 +92,10 @@ fn newer_cursors_checkpoints_and_state_files_are_kept_and_named() {
     let data = running.dir().join("data");
     let files = fs::read_dir(data.join("aggregation")).unwrap();
     let mut names = files.map(|file| file.unwrap().file_name().into_string().unwrap());
-    let checkpoint = format!("aggregation/{}", names.find(|it| it.len() == 16).unwrap());
+    let checkpoint = format!(
+        "aggregation/{}",
+        names.find(|name| name.len() == 16).unwrap()
+    );
     let files = [
         ("wal/shard-000/cursors", "RSCRCUR1\x09\0\0\0"),
         (&checkpoint, "ringscrape aggregation\x09"),
@@ -102,7 +107,9 @@ fn newer_cursors_checkpoints_and_state_files_are_kept_and_named() {
     }
     running.restart();
     for (name, content) in files {
-        (running.process).wait_for_line(&["a newer ringscrape wrote", name]);
+        running
+            .process
+            .wait_for_line(&["a newer ringscrape wrote", name]);
         let is_replaced = || fs::read(data.join(name)).unwrap_or_default() != content.as_bytes();
         wait::until_true("the file is replaced", LIMIT, is_replaced);
         let kept = fs::read_to_string(data.join("newer").join(name)).unwrap();

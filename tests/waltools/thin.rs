@@ -47,7 +47,8 @@ fn closed(dir: &Path) -> Vec<u64> {
 
 #[test]
 fn an_endpoint_that_is_down_costs_disk_for_its_own_data_only() {
-    let (many, few) = (noisy_exporter(MANY), noisy_exporter(FEW));
+    let many = noisy_exporter(MANY);
+    let few = noisy_exporter(FEW);
     let healthy = Recorder::start();
     let port = net::free_address().port();
     let dir = temp_dir();
@@ -70,7 +71,8 @@ fn an_endpoint_that_is_down_costs_disk_for_its_own_data_only() {
         stops.push(few.scrapes());
         running.restart();
     }
-    let (logged_many, logged_few) = (8 * MANY * 3 * SCRAPES, 8 * FEW * 3 * SCRAPES);
+    let logged_many = 8 * MANY * 3 * SCRAPES;
+    let logged_few = 8 * FEW * 3 * SCRAPES;
     let state = || format!("{:?} bytes in closed segments", closed(&shard));
     // The healthy endpoint has everything, so none of its data needs to stay.
     wait::until("the segments are smaller", LIMIT, state, || {
@@ -94,7 +96,9 @@ fn an_endpoint_that_is_down_costs_disk_for_its_own_data_only() {
     stops.push(few.scrapes());
     printed(&["verify"], &dir.path().join("data"), 0);
     running.restart();
-    let back = Recorder::scripted_on(port, |_| ringscrape_tests::recorder::Answer::status(204));
+    let back = Recorder::scripted_on(port, |_| {
+        ringscrape_tests::recorder::ScriptedResponse::status(204)
+    });
     let last = few.scrapes() + 2;
     let state = || format!("{:?}, {stops:?}", back.values("d", "number"));
     wait::until("it has everything", LIMIT, state, || {
@@ -111,7 +115,7 @@ fn an_endpoint_that_is_down_costs_disk_for_its_own_data_only() {
         .filter(|number| !is_at_stop(number) && numbers.binary_search(number).is_err())
         .collect();
     // A scrape that timed out has no `number` sample, but reports `up` = 0.
-    let failed = back.count("d", |one| one.name() == "up" && one.value() == 0.0);
+    let failed = back.count("d", |sample| sample.name() == "up" && sample.value() == 0.0);
     assert!(
         missing.len() <= failed,
         "{missing:?}, stopped at {stops:?}, {failed} scrapes failed"

@@ -1,4 +1,4 @@
-//! Opens a log directory left from a run with a different number of shards, and keeps it until all
+//! Opens a WAL directory left from a run with a different number of shards, and keeps it until all
 //! of its records are sent.
 
 use crate::caps::Cap;
@@ -18,7 +18,7 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-/// A log directory that gets no new records and is removed once all its records are sent.
+/// A WAL directory that gets no new records and is removed once all its records are sent.
 #[derive(Debug)]
 pub struct Backlog {
     storage: Arc<dyn Storage>,
@@ -34,7 +34,7 @@ pub struct Backlog {
     unreadable: Vec<ReadError>,
     end: Position,
     /// An endpoint's samples in a segment, once `cut` has counted them.
-    counted: BTreeMap<(Box<str>, u64), u64>,
+    sample_counts: BTreeMap<(Box<str>, u64), u64>,
     quota: Quota,
 }
 
@@ -71,18 +71,18 @@ impl Backlog {
             to_delete: Vec::new(),
             set_aside: BTreeSet::new(),
             unreadable: found.unreadable,
-            counted: BTreeMap::new(),
+            sample_counts: BTreeMap::new(),
             quota: Quota::default(),
         }
     }
 
-    /// Makes size limits apply to this log together with `live` and the logs that share its limits.
+    /// Makes size limits apply to this WAL together with `live` and the WALs that share its limits.
     #[doc(hidden)]
     pub fn share_limits_with(&mut self, live: &ShardLog) {
         self.quota = live.quota.sibling();
     }
 
-    /// The path of the log directory.
+    /// The path of the WAL directory.
     pub fn dir(&self) -> &Path {
         &self.dir
     }
@@ -104,18 +104,18 @@ impl Backlog {
         self.set_aside.insert(segment);
     }
 
-    /// The log's segments; read them with a `LogReader` on `dir()`.
+    /// The WAL's segments; read them with a `LogReader` on `dir()`.
     pub fn segments(&self) -> &Segments {
         &self.segments
     }
 
-    /// The endpoints' cursors (positions in the log). Pass `begin()` as the start position to
+    /// The endpoints' cursors (positions in the WAL). Pass `begin()` as the start position to
     /// `CursorSet::configure`, so that an endpoint without a cursor gets all of its records.
     pub fn cursors(&self) -> &CursorSet {
         &self.cursors
     }
 
-    /// Mutable access to the endpoints' cursors (positions in the log).
+    /// Mutable access to the endpoints' cursors (positions in the WAL).
     pub fn cursors_mut(&mut self) -> &mut CursorSet {
         &mut self.cursors
     }
@@ -174,7 +174,8 @@ impl Backlog {
         })
     }
 
-    /// Like `retain`, but `count` tells what is lost between two offsets of a segment.
+    /// Like `retain`, but calls `count` to get the number of samples lost between two offsets of a
+    /// segment.
     #[doc(hidden)]
     pub fn retain_counting(
         &mut self,
@@ -218,7 +219,8 @@ impl Backlog {
         let Some(cursor) = self.cursors.get(endpoint) else {
             return Vec::new();
         };
-        let (low_water, sent) = (cursor.low_water, cursor.highest_sent.max(cursor.low_water));
+        let low_water = cursor.low_water;
+        let sent = cursor.highest_sent.max(cursor.low_water);
         let mut names = self.cursors.former(endpoint);
         names.extend(cap.former.iter().chain([endpoint]).cloned());
         let all_until = self.cursors.backfill_until(endpoint).unwrap_or_default();
@@ -231,7 +233,7 @@ impl Backlog {
                 .unwrap_or(info.samples)
         };
         let mut bytes_of = |info: &SegmentInfo| {
-            let own = self.counted.entry((endpoint.clone(), info.segment));
+            let own = self.sample_counts.entry((endpoint.clone(), info.segment));
             let own = *own.or_insert_with(|| count(info, 0));
             u64::from(info.bytes) * own.min(info.samples) / info.samples.max(1)
         };
@@ -241,7 +243,7 @@ impl Backlog {
         let bytes_max = cap.bytes_max.map(|max| {
             let sizes = held().map(|info| (info.last_ms(), bytes_of(info)));
             self.quota
-                .allowance(cap.measure(), (bytes, sizes.collect()), max)
+                .allowance(cap.measure(), bytes, sizes.collect(), max)
         });
         let mut losses = Vec::new();
         for info in held() {

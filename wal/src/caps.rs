@@ -11,9 +11,9 @@ const CLEAR_RATIO: f64 = 0.7;
 /// A limit on an endpoint's unacknowledged backlog.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Cap {
-    /// The limit on the size of the whole log.
+    /// The limit on the size of the whole WAL.
     Bytes,
-    /// The limit on the age of any record in the log.
+    /// The limit on the age of any record in the WAL.
     Age,
     /// The limit on the size of one endpoint's backlog.
     EndpointBytes,

@@ -20,7 +20,9 @@ impl std::ops::Deref for Block {
 impl Clone for Block {
     fn clone(&self) -> Self {
         let mut labels = StoredLabels::from(BlockLabels::clone(&self.labels.get()));
-        (labels.shared_families).clone_from(&self.labels.shared_families);
+        labels
+            .shared_families
+            .clone_from(&self.labels.shared_families);
         Self {
             id: self.id,
             labels,

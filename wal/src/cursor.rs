@@ -1,6 +1,6 @@
-//! Tracks how far each endpoint has sent and acknowledged a shard's log.
+//! Tracks how far each endpoint has sent and acknowledged a shard's WAL.
 
-use crate::moved::{Rewrite, Rewrites};
+use crate::rewrites::{Rewrite, Rewrites};
 use crate::scrape::Position;
 
 pub(crate) mod backlogs;
@@ -16,9 +16,9 @@ use marks::is_mark;
 pub use parts::Part;
 pub use slots::{CursorFile, SlotWrite, decode};
 #[doc(hidden)]
-pub use takeover::acknowledged_in;
+pub use takeover::parse_acknowledged;
 
-/// One endpoint's progress in the log.
+/// One endpoint's progress in the WAL.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Cursor {
     /// The name that identifies the endpoint, the same that records are addressed to in
@@ -33,7 +33,7 @@ pub struct Cursor {
     pub removed_at_ms: Option<i64>,
 }
 
-/// The cursors (positions in the log) of all endpoints of a shard, sorted by endpoint.
+/// The cursors (positions in the WAL) of all endpoints of a shard, sorted by endpoint.
 #[derive(Debug, Clone, Default)]
 pub struct CursorSet {
     cursors: Vec<Cursor>,
@@ -48,18 +48,18 @@ pub struct CursorSet {
     generation: u64,
     /// The cursor file's slot size at the last save, as the number of times it has been doubled. A
     /// slot holds one copy of all cursors.
-    saved_doublings: u32,
-    doublings: u32,
+    saved_slot_doublings: u32,
+    slot_doublings: u32,
     failed_saves: u64,
-    configured: bool,
+    is_configured: bool,
     /// Endpoints removed from the configuration whose cursors no longer keep segments from being
     /// deleted. This set is not saved to disk.
     let_go: std::collections::BTreeSet<Box<str>>,
     /// Maps the old positions of records that were rewritten after a disk failure to their new
     /// ones, because senders may still use the old positions.
-    moved: Rewrites,
-    orphans: orphans::Orphans,
-    pub(crate) backlogs: backlogs::Backlogs,
+    rewrites: Rewrites,
+    orphans: orphans::OrphanedBacklogs,
+    pub(crate) backlogs: backlogs::RecoveredBacklogs,
     /// The endpoints whose requests all fail. This set is not saved to disk.
     stalled: std::collections::BTreeSet<Box<str>>,
 }
@@ -77,10 +77,10 @@ impl CursorSet {
 
     /// The cursors that prevent segments from being deleted.
     pub fn holding(&self) -> impl Iterator<Item = &Cursor> {
-        self.iter().filter(|cursor| self.holds(cursor))
+        self.iter().filter(|cursor| self.retains_segments(cursor))
     }
 
-    fn holds(&self, cursor: &Cursor) -> bool {
+    fn retains_segments(&self, cursor: &Cursor) -> bool {
         cursor.removed_at_ms.is_none() || !self.let_go.contains(&cursor.endpoint)
     }
 
@@ -119,8 +119,8 @@ impl CursorSet {
     /// Advances the position before which an endpoint has acknowledged everything (`low_water`),
     /// and its highest sent position. Neither ever moves back.
     pub fn advance(&mut self, endpoint: &str, low_water: Position, highest_sent: Position) {
-        let low_water = self.moved.apply(low_water);
-        let highest_sent = self.moved.apply(highest_sent);
+        let low_water = self.rewrites.apply(low_water);
+        let highest_sent = self.rewrites.apply(highest_sent);
         if let Ok(index) = self.find(endpoint) {
             let cursor = &mut self.cursors[index];
             if low_water > cursor.low_water || highest_sent > cursor.highest_sent {
@@ -133,13 +133,14 @@ impl CursorSet {
     }
 
     /// Updates the cursors after records were rewritten at new positions following a disk failure.
-    pub(crate) fn follow(&mut self, moved: Rewrite) {
-        self.moved.push(moved);
+    pub(crate) fn apply_rewrite(&mut self, moved: Rewrite) {
+        self.rewrites.push(moved);
         for cursor in &mut self.cursors {
-            let low_water = self.moved.apply(cursor.low_water);
-            let highest_sent = self.moved.apply(cursor.highest_sent);
+            let low_water = self.rewrites.apply(cursor.low_water);
+            let highest_sent = self.rewrites.apply(cursor.highest_sent);
             if (low_water, highest_sent) != (cursor.low_water, cursor.highest_sent) {
-                (cursor.low_water, cursor.highest_sent) = (low_water, highest_sent);
+                cursor.low_water = low_water;
+                cursor.highest_sent = highest_sent;
                 self.changes += 1;
             }
         }
@@ -147,13 +148,13 @@ impl CursorSet {
 
     /// The current position of a record, which differs from `position` if the record was rewritten
     /// after a disk failure.
-    pub(crate) fn place_of(&self, position: Position) -> Position {
-        self.moved.apply(position)
+    pub(crate) fn current_position(&self, position: Position) -> Position {
+        self.rewrites.apply(position)
     }
 
     /// Forgets the old-to-new position mappings of rewritten records before `low_water`.
-    pub(crate) fn forget_moves(&mut self, low_water: Position) {
-        self.moved.forget_before(low_water);
+    pub(crate) fn forget_rewrites(&mut self, low_water: Position) {
+        self.rewrites.forget_before(low_water);
     }
 
     /// Marks an endpoint as removed from the configuration at `now_ms`. Its cursor is kept until
@@ -175,20 +176,20 @@ impl CursorSet {
                 .removed_at_ms
                 .is_some_and(|at| now_ms.saturating_sub(at) >= keep_ms);
             if old {
-                self.orphans.lose(cursor);
+                self.orphans.count_as_lost(cursor);
                 gone.push(cursor.endpoint.clone());
             }
             !old
         });
         self.changes += u64::from(!gone.is_empty());
         for endpoint in &gone {
-            self.end_marks(endpoint);
+            self.remove_marks(endpoint);
         }
         gone
     }
 
     /// Sets the configured endpoints. New ones begin at `start`, which should be the oldest
-    /// position in the log. Known ones keep their cursors, and all other cursors are marked as
+    /// position in the WAL. Known ones keep their cursors, and all other cursors are marked as
     /// removed at `now_ms`. No segment is deleted before the first call.
     pub fn configure<'a>(
         &mut self,
@@ -210,7 +211,7 @@ impl CursorSet {
                 self.changes += 1;
             }
         }
-        self.configured = true;
+        self.is_configured = true;
     }
 
     /// Stops a cursor from keeping segments on disk. It is for an endpoint that was removed from
@@ -224,7 +225,7 @@ impl CursorSet {
     /// deleted. It is `end` if there are no cursors, and `None` until `configure` has been called.
     pub fn low_water(&self, end: Position) -> Option<Position> {
         let slowest = self.holding().map(|cursor| cursor.low_water).min();
-        self.configured.then(|| slowest.unwrap_or(end))
+        self.is_configured.then(|| slowest.unwrap_or(end))
     }
 
     /// Whether there are unsaved changes.
@@ -254,8 +255,8 @@ impl CursorSet {
     /// Adds the cursors read from disk, except for endpoints that already have one.
     pub(crate) fn adopt(&mut self, found: CursorSet) {
         self.generation = self.generation.max(found.generation);
-        self.saved_doublings = self.saved_doublings.max(found.saved_doublings);
-        self.doublings = self.doublings.max(found.doublings);
+        self.saved_slot_doublings = self.saved_slot_doublings.max(found.saved_slot_doublings);
+        self.slot_doublings = self.slot_doublings.max(found.slot_doublings);
         self.backlogs = found.backlogs;
         for cursor in found.cursors {
             if let Err(index) = self.find(&cursor.endpoint) {
@@ -272,7 +273,8 @@ impl CursorSet {
 
 #[doc(hidden)]
 impl CursorSet {
-    /// Whether there are changes that not even an unsynced write has.
+    /// Whether there are changes that have not been written to the cursor file, not even without a
+    /// sync.
     pub fn is_unwritten(&self) -> bool {
         self.changes != self.written_changes
     }
@@ -282,7 +284,7 @@ impl CursorSet {
         self.changes - self.saved_changes == self.advances - self.saved_advances
     }
 
-    /// Has the cursors saved again, because their file is gone.
+    /// Marks the cursors as unsaved, because their file has disappeared.
     pub fn mark_unsaved(&mut self) {
         self.changes += 1;
     }

@@ -1,7 +1,7 @@
-//! The definitions that log records refer to rather than repeat: targets, blocks of series, layouts
+//! The definitions that WAL records refer to rather than repeat: targets, blocks of series, layouts
 //! (a scrape's list of series) and routes (sets of endpoints).
 //!
-//! All are immutable and shared by `Arc`. The engine builds them, the log writes each once per
+//! All are immutable and shared by `Arc`. The engine builds them, the WAL writes each once per
 //! segment at first use, and the sender reads them back from memory or from disk.
 
 pub use crate::block_labels::{BlockEntry, BlockLabels, Hole, LabelTable, Prefer, StoredLabels};
@@ -23,7 +23,7 @@ impl Id {
     }
 }
 
-/// A scraped target as the log stores it: its labels after relabelling, and a stable hash that
+/// A scraped target as the WAL stores it: its labels after relabelling, and a stable hash that
 /// identifies it.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Target {
@@ -46,8 +46,8 @@ impl Target {
 
 #[doc(hidden)]
 impl Target {
-    /// Begins the name of a label that is an attribute of OTLP's resource, and that no series has.
-    /// It is the last code point, so these labels follow all others.
+    /// The prefix of target labels that are OTLP resource attributes and are not added to series.
+    /// It is the highest code point, so these labels sort after all others.
     pub const ATTRIBUTE_PREFIX: char = char::MAX;
 
     /// The labels that the target gives to its series.
@@ -95,7 +95,7 @@ impl Block {
         self.families.iter().chain(shared)
     }
 
-    /// Those of `all_families` that are not in `families`.
+    /// The metric families that the block shares with other blocks. They are not in `families`.
     pub fn shared_families(&self) -> &[Arc<Family>] {
         &self.labels.shared_families
     }
@@ -159,32 +159,38 @@ pub struct Route {
 }
 
 impl Route {
-    /// The name that aggregation's notes are routed to. They hold no sample for any endpoint.
+    /// The pseudo-endpoint to which aggregation routes its bookkeeping records. These hold no
+    /// samples for any real endpoint.
     #[doc(hidden)]
     pub const NOTES: &str = "(aggregation)";
 
-    /// The entry of a record that was pushed, and so has any part of its target's series.
+    /// A route entry that marks a record as pushed, so that it may hold any subset of its target's
+    /// series.
     #[doc(hidden)]
     pub const PUSHED: &str = "\0pushed";
-    /// The entry of a pushed record that an earlier run may have logged too.
+    /// A route entry that marks a pushed record that an earlier run may already have written to the
+    /// WAL.
     #[doc(hidden)]
     pub const MAY_REPEAT: &str = "\0may repeat";
 
-    /// Whether it has this entry.
+    /// Whether the route lists this endpoint or special entry.
     #[doc(hidden)]
     #[inline]
     pub fn has(&self, entry: &str) -> bool {
-        self.endpoints.iter().any(|own| **own == *entry)
+        self.endpoints.iter().any(|endpoint| **endpoint == *entry)
     }
 
-    pub(crate) fn is_of_notes(&self) -> bool {
+    pub(crate) fn is_aggregation_notes(&self) -> bool {
         matches!(&*self.endpoints, [only] if **only == *Self::NOTES)
     }
 
-    /// The endpoints, without the entries that begin with a NUL and say what each gets of a record.
+    /// The identities of the endpoints. Leaves out the special entries, which begin with a NUL and
+    /// say what each endpoint gets of a record.
     #[doc(hidden)]
     pub fn identities(&self) -> impl Iterator<Item = &Box<str>> {
-        self.endpoints.iter().filter(|one| !one.starts_with('\0'))
+        self.endpoints
+            .iter()
+            .filter(|endpoint| !endpoint.starts_with('\0'))
     }
 
     /// A route with a new id. `endpoints` must be sorted and unique.

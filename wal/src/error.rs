@@ -1,8 +1,8 @@
-//! Defines the log's write failures, read errors and kinds of damage.
+//! Defines the WAL's write failures, read errors and kinds of damage.
 
 use std::path::{Path, PathBuf};
 
-/// Why the task that writes the log's files stopped writing a segment.
+/// Why the task that writes the WAL's files stopped writing a segment.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub enum WriteFailure {
     /// The disk is full or a quota is exceeded.
@@ -15,7 +15,7 @@ pub enum WriteFailure {
     Slow,
 }
 
-/// A file of the log cannot be read or changed.
+/// A file of the WAL cannot be read or changed.
 #[derive(Debug, thiserror::Error)]
 #[error("cannot {verb} {}: {source}", path.display())]
 pub struct ReadError {
@@ -111,7 +111,8 @@ impl DamageKind {
 
 #[doc(hidden)]
 impl ReadError {
-    /// Whether a storage that never blocks has yet to fetch what was asked for.
+    /// Whether the error only means that a non-blocking storage has not fetched the requested bytes
+    /// yet.
     pub fn would_block(&self) -> bool {
         self.source.kind() == std::io::ErrorKind::WouldBlock
     }

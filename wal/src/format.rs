@@ -36,7 +36,7 @@ pub const FLAG_ZSTD: u8 = 1;
 pub const CURSOR_SLOT_BYTES: usize = 1 << 20;
 /// How many times the size of the cursor file's slots may double to fit many endpoints.
 pub const CURSOR_SLOT_DOUBLINGS_MAX: u32 = 6;
-/// The name of the file in a shard's directory that stores the endpoints' positions in the log
+/// The name of the file in a shard's directory that stores the endpoints' positions in the WAL
 /// (cursors).
 pub const CURSOR_FILE: &str = "cursors";
 /// The name of the temporary file that is written to test whether the disk works again after a

@@ -1,4 +1,4 @@
-//! Reads arbitrary bytes as log files, so that fuzzers can check that nothing panics.
+//! Reads arbitrary bytes as WAL files, so that fuzzers can check that nothing panics.
 
 use crate::backlog::Backlog;
 use crate::cursor;
@@ -75,7 +75,8 @@ pub fn directory(mut bytes: &[u8]) {
     let Ok(mut backlog) = Backlog::open(shared, dir.to_path_buf()) else {
         return;
     };
-    let (begin, end) = (backlog.begin(), backlog.end());
+    let begin = backlog.begin();
+    let end = backlog.end();
     backlog.cursors_mut().configure(["e"], begin, 0);
     let _ = backlog.release();
     let endpoints: Vec<Box<str>> = backlog

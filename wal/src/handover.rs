@@ -1,7 +1,7 @@
 //! Encodes the series of targets for the node that scrapes them next, and decodes them on that
 //! node.
 //!
-//! The encoding is that of a closed log segment with one record per target. Its checksums and index
+//! The encoding is that of a closed WAL segment with one record per target. Its checksums and index
 //! detect damage and truncation. Values are omitted, because the next owner only needs the series
 //! and their last scrape time.
 
@@ -9,7 +9,7 @@ use crate::codec::record::access_record;
 use crate::error::DamageKind;
 use crate::format::{FRAMES_START, Kind};
 use crate::scrape::Scrape;
-use crate::segment::file::{FrameError, SegmentFile, Window};
+use crate::segment::file::{FrameError, ReadBuffer, SegmentFile};
 use crate::segment::header::{SegmentHeader, file_name};
 use crate::segment::load::Loader;
 use crate::segment::writer::{Encoder, SegmentWriter};
@@ -17,11 +17,11 @@ use crate::storage::MemoryStorage;
 use std::path::Path;
 use std::sync::Arc;
 
-/// The segment number in the encoded data, which has the format of a log segment. Its value does
+/// The segment number in the encoded data, which has the format of a WAL segment. Its value does
 /// not matter.
 const SEGMENT: u64 = 1;
 /// The read-ahead size.
-const AHEAD_BYTES: usize = 64 << 10;
+const READ_AHEAD_BYTES: usize = 64 << 10;
 /// The size limit of the cache of decoded targets and series labels, in bytes.
 const CACHE_BYTES: usize = 64 << 20;
 
@@ -66,7 +66,7 @@ fn read(bytes: &[u8]) -> Result<Vec<Scrape>, FrameError> {
     let storage = MemoryStorage::new();
     storage.set(&dir.join(file_name(SEGMENT)), bytes.to_vec());
     let file = SegmentFile::open(&storage, dir, SEGMENT)?;
-    let mut window = Window::new(AHEAD_BYTES);
+    let mut window = ReadBuffer::new(READ_AHEAD_BYTES);
     let index = file.index(&mut window).map_err(FrameError::Io)?;
     let Some((_, end)) = index else {
         return Err(DamageKind::TornTail.into());
@@ -120,7 +120,8 @@ mod tests {
             ..Default::default()
         }));
         let bytes = encode(&scrapes);
-        let (mut at, mut frames) = (FRAMES_START as usize, 0);
+        let mut at = FRAMES_START as usize;
+        let mut frames = 0;
         while let Some(header) = bytes.get(at..).and_then(|rest| rest.first_chunk()) {
             let header = FrameHeader::decode(header).unwrap();
             assert_eq!(header.version, 1, "{:?}", header.kind);

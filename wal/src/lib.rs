@@ -3,10 +3,10 @@
 //! `README.md` has a map of the modules, and `FORMAT.md` describes the files.
 
 mod codec;
-mod contexts;
 pub mod format;
 mod frame;
 pub mod segment;
+mod zstd_contexts;
 
 mod block_labels;
 pub mod definition;
@@ -16,10 +16,10 @@ pub mod scrape;
 pub mod caps;
 pub mod cursor;
 pub mod log;
-mod moved;
 pub mod pool;
 #[doc(hidden)]
 pub mod quota;
+mod rewrites;
 pub mod segments;
 pub mod share;
 pub mod tail;

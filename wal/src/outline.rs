@@ -31,7 +31,8 @@ pub struct Outline {
 impl Outline {
     /// The outline of a record that has been read.
     pub fn of(entry: &Entry) -> Self {
-        let (scrape, sides) = (&entry.scrape, entry.scrape.sides.as_deref());
+        let scrape = &entry.scrape;
+        let sides = entry.scrape.sides.as_deref();
         Self {
             position: entry.position,
             end: entry.end,
@@ -52,7 +53,8 @@ impl Outline {
         target: Arc<Target>,
         route: Arc<Route>,
     ) -> Self {
-        let (summary, sides) = (record.summary(), record.sides.as_ref());
+        let summary = record.summary();
+        let sides = record.sides.as_ref();
         Self {
             position: place.start,
             end: place.end,

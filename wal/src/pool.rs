@@ -13,34 +13,35 @@ use std::sync::Arc;
 const POOL_BYTES_MAX: usize = 8 << 20;
 /// Shrinking the pool leaves at least this many bytes in it.
 const POOL_BYTES_MIN: usize = 64 << 10;
-/// Vectors of these sizes are not kept. A mixed fleet would leave some of each size, and allocating
-/// one costs little beside filling it. Larger ones would be mapped and faulted in each time.
+/// Vectors in this size range are not pooled: targets of mixed sizes would leave spare vectors of
+/// every size, and allocating one is cheap compared with filling it. Larger vectors are pooled,
+/// because each allocation would cause an `mmap` and page faults.
 const UNPOOLED_BYTES: std::ops::Range<usize> = 9 << 10..512 << 10;
 /// The estimated size of an `Arc<Scrape>` allocation, in bytes.
 const HEAD_BYTES: usize = 192;
 
-/// One shard's recycled record memory. The log fills it and the scraper takes from it.
+/// One shard's recycled record memory. The WAL fills it and the scraper takes from it.
 #[derive(Debug)]
 pub struct ScrapePool {
-    kept: RefCell<Kept>,
+    pooled: RefCell<PooledMemory>,
     /// An empty placeholder record, stored in pooled `Arc<Scrape>` allocations.
-    nothing: Scrape,
+    placeholder: Scrape,
 }
 
 #[derive(Debug, Default)]
-struct Kept {
+struct PooledMemory {
     /// Value vectors by capacity.
-    values: AHashMap<usize, Spare<Vec<f64>>>,
+    values: AHashMap<usize, FreeList<Vec<f64>>>,
     /// Spare `Arc<Scrape>` allocations. Each has no other reference and holds the empty placeholder
     /// record.
-    heads: Spare<Arc<Scrape>>,
+    heads: FreeList<Arc<Scrape>>,
     bytes: usize,
 }
 
 /// The pooled items of one size.
 #[derive(Debug)]
-struct Spare<T> {
-    all: Vec<T>,
+struct FreeList<T> {
+    items: Vec<T>,
     /// The smallest number of items in the pool since it was last shrunk. That many items were
     /// never needed in that time.
     unused: usize,
@@ -64,8 +65,8 @@ impl ScrapePool {
             len: 0,
         };
         Self {
-            kept: RefCell::default(),
-            nothing: Scrape {
+            pooled: RefCell::default(),
+            placeholder: Scrape {
                 target: Arc::new(target),
                 route: Arc::new(route),
                 timestamp_ms: 0,
@@ -77,11 +78,11 @@ impl ScrapePool {
         }
     }
 
-    /// An empty vector with room for `len` values and at most an eighth more.
+    /// An empty vector with capacity for `len` values and at most an eighth more.
     pub fn values(&self, len: usize) -> Vec<f64> {
-        let capacity = rounded(len);
-        let mut kept = self.kept.borrow_mut();
-        let spare = kept.values.get_mut(&capacity).and_then(Spare::take);
+        let capacity = size_class(len);
+        let mut kept = self.pooled.borrow_mut();
+        let spare = kept.values.get_mut(&capacity).and_then(FreeList::take);
         match spare {
             Some(values) => {
                 kept.bytes -= values_bytes(capacity);
@@ -94,7 +95,7 @@ impl ScrapePool {
     /// Puts a record into an `Arc`, reusing a pooled one if possible.
     pub fn share(&self, scrape: Scrape) -> Arc<Scrape> {
         let head = {
-            let mut kept = self.kept.borrow_mut();
+            let mut kept = self.pooled.borrow_mut();
             let head = kept.heads.take();
             kept.bytes -= if head.is_some() { HEAD_BYTES } else { 0 };
             head
@@ -113,14 +114,14 @@ impl ScrapePool {
         let Some(place) = Arc::get_mut(&mut scrape) else {
             return;
         };
-        let values = std::mem::replace(place, self.nothing.clone()).values;
-        let mut kept = self.kept.borrow_mut();
+        let values = std::mem::replace(place, self.placeholder.clone()).values;
+        let mut kept = self.pooled.borrow_mut();
         if kept.bytes + HEAD_BYTES <= POOL_BYTES_MAX {
             kept.bytes += HEAD_BYTES;
-            kept.heads.all.push(scrape);
+            kept.heads.items.push(scrape);
         }
         let bytes = values_bytes(values.capacity());
-        let is_a_size = bytes > 0 && rounded(values.capacity()) == values.capacity();
+        let is_a_size = bytes > 0 && size_class(values.capacity()) == values.capacity();
         if is_a_size && !UNPOOLED_BYTES.contains(&bytes) && kept.bytes + bytes <= POOL_BYTES_MAX {
             let mut values = values;
             values.clear();
@@ -128,7 +129,7 @@ impl ScrapePool {
             kept.values
                 .entry(values.capacity())
                 .or_default()
-                .all
+                .items
                 .push(values);
         }
     }
@@ -136,53 +137,53 @@ impl ScrapePool {
     /// Frees half of the memory unused since the last call, and returns the bytes freed. Call it
     /// every few seconds to release memory left over from a burst.
     pub fn shrink(&self) -> usize {
-        let mut kept = self.kept.borrow_mut();
+        let mut kept = self.pooled.borrow_mut();
         let of_values = kept.values.iter();
         let of_values = of_values.map(|(capacity, spare)| values_bytes(*capacity) * spare.unused);
         let unused = of_values.sum::<usize>() + HEAD_BYTES * kept.heads.unused;
         let share = (unused.saturating_sub(POOL_BYTES_MIN) / 2, unused.max(1));
-        let mut freed = HEAD_BYTES * kept.heads.shrink(share);
+        let mut freed = HEAD_BYTES * kept.heads.shrink(share.0, share.1);
         for (capacity, spare) in &mut kept.values {
-            freed += values_bytes(*capacity) * spare.shrink(share);
+            freed += values_bytes(*capacity) * spare.shrink(share.0, share.1);
         }
-        kept.values.retain(|_, spare| !spare.all.is_empty());
+        kept.values.retain(|_, spare| !spare.items.is_empty());
         kept.bytes -= freed;
         freed
     }
 
     /// Frees all pooled memory.
     pub fn trim(&self) {
-        self.kept.replace(Kept::default());
+        self.pooled.replace(PooledMemory::default());
     }
 
     /// The size of the pooled memory.
     pub fn bytes(&self) -> usize {
-        self.kept.borrow().bytes
+        self.pooled.borrow().bytes
     }
 }
 
-impl<T> Spare<T> {
+impl<T> FreeList<T> {
     fn take(&mut self) -> Option<T> {
-        let taken = self.all.pop()?;
-        self.unused = self.unused.min(self.all.len());
+        let taken = self.items.pop()?;
+        self.unused = self.unused.min(self.items.len());
         Some(taken)
     }
 
     /// Frees the fraction `part / whole` of the items unused since the last call, and returns how
     /// many it freed.
-    fn shrink(&mut self, (part, whole): (usize, usize)) -> usize {
+    fn shrink(&mut self, part: usize, whole: usize) -> usize {
         let count = (self.unused * part).div_ceil(whole).min(self.unused);
-        self.all.truncate(self.all.len() - count);
-        self.all.shrink_to(2 * self.all.len());
-        self.unused = self.all.len();
+        self.items.truncate(self.items.len() - count);
+        self.items.shrink_to(2 * self.items.len());
+        self.unused = self.items.len();
         count
     }
 }
 
-impl<T> Default for Spare<T> {
+impl<T> Default for FreeList<T> {
     fn default() -> Self {
         Self {
-            all: Vec::new(),
+            items: Vec::new(),
             unused: 0,
         }
     }
@@ -199,7 +200,7 @@ fn values_bytes(capacity: usize) -> usize {
 }
 
 /// Rounds a capacity up to a size class, so that targets can reuse each other's vectors.
-fn rounded(len: usize) -> usize {
+fn size_class(len: usize) -> usize {
     let step = 1 << (len.max(64).ilog2() - 3);
     len.next_multiple_of(step)
 }
@@ -214,16 +215,16 @@ mod tests {
         values.resize(len, 1.0);
         pool.share(Scrape {
             values,
-            ..pool.nothing.clone()
+            ..pool.placeholder.clone()
         })
     }
 
     #[test]
     fn capacities_are_near_and_stay() {
         for len in 0..10_000 {
-            let capacity = rounded(len);
+            let capacity = size_class(len);
             assert!(capacity >= len && capacity <= len + len / 8 + 8, "{len}");
-            assert_eq!(rounded(capacity), capacity);
+            assert_eq!(size_class(capacity), capacity);
         }
     }
 
@@ -244,14 +245,14 @@ mod tests {
     #[test]
     fn what_is_kept_is_bounded_and_refers_to_nothing() {
         let pool = ScrapePool::new();
-        let layout = Arc::new(Layout::clone(&pool.nothing.layout));
+        let layout = Arc::new(Layout::clone(&pool.placeholder.layout));
         let weak: Weak<Layout> = Arc::downgrade(&layout);
         let mut values = pool.values(1_000);
         values.resize(1_000, 0.0);
         pool.give(pool.share(Scrape {
             layout,
             values,
-            ..pool.nothing.clone()
+            ..pool.placeholder.clone()
         }));
         assert!(weak.upgrade().is_none());
         let records: Vec<_> = (0..3_000).map(|_| scrape(&pool, 1_000)).collect();
@@ -275,7 +276,7 @@ mod tests {
             pool.shrink();
         }
         let steady = pool.bytes();
-        let needed = count * (rounded(len) * size_of::<f64>() + HEAD_BYTES);
+        let needed = count * (size_class(len) * size_of::<f64>() + HEAD_BYTES);
         assert!(steady >= needed, "{steady} of {needed}");
         assert!(steady < needed + POOL_BYTES_MIN + needed / 4, "{steady}");
         used(count);

@@ -7,7 +7,7 @@ use crate::error::{Damage, DamageKind, ReadError};
 use crate::format::{FILE_BYTES_LIMIT, FRAME_ALIGN, FRAMES_START, Kind};
 use crate::outline::Outline;
 use crate::scrape::Position;
-use crate::segment::file::{FrameError, SegmentFile, Window};
+use crate::segment::file::{FrameError, ReadBuffer, SegmentFile};
 use crate::segment::index::Index;
 use crate::segment::load::Loader;
 use crate::segments::Readable;
@@ -18,7 +18,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 
 /// The read-ahead size.
-const AHEAD_BYTES: usize = 256 << 10;
+const READ_AHEAD_BYTES: usize = 256 << 10;
 /// The default size of the cache of data that records refer to: definitions (such as labels) and
 /// keyframes (the values that later records are delta-encoded against).
 const CACHE_BYTES: usize = 64 << 20;
@@ -31,12 +31,13 @@ pub struct LogReader {
     storage: Arc<dyn Storage>,
     dir: PathBuf,
     open: Option<OpenSegment>,
-    window: Window,
+    window: ReadBuffer,
     loader: Loader,
     damage: Vec<Damage>,
     skips_checksums: bool,
-    /// How far the last read has got, and whether it waits for the disk there.
+    /// The position that the last read reached.
     reached: Position,
+    /// Whether the last read stopped at `reached` because it has to wait for the disk.
     is_waiting: bool,
 }
 
@@ -58,16 +59,16 @@ enum FrameRead<T> {
 }
 
 /// A record for a wanted endpoint, with what it takes to decode it.
-struct Stored<'a> {
+struct StoredRecord<'a> {
     file: &'a SegmentFile,
     record: &'a ArchivedRecordDisk,
-    place: Range<Position>,
+    range: Range<Position>,
     limit: u32,
     route: Arc<Route>,
 }
 
-/// Makes the result of a read from a record.
-type Decode<T> = fn(&mut Loader, Stored<'_>) -> Result<T, FrameError>;
+/// Converts a stored record to the result of a read, such as a full scrape or an outline.
+type Decode<T> = fn(&mut Loader, StoredRecord<'_>) -> Result<T, FrameError>;
 
 impl LogReader {
     /// A reader of the segments in `dir`.
@@ -82,7 +83,7 @@ impl LogReader {
             storage,
             dir,
             open: None,
-            window: Window::new(AHEAD_BYTES),
+            window: ReadBuffer::new(READ_AHEAD_BYTES),
             loader: Loader::new(cache_bytes),
             damage: Vec::new(),
             skips_checksums: false,
@@ -110,7 +111,7 @@ impl LogReader {
         wanted: &mut dyn FnMut(&Route) -> bool,
     ) -> Result<Option<Entry>, ReadError> {
         self.find(readable, from, wanted, |loader, stored| {
-            let Range { start, end } = stored.place;
+            let Range { start, end } = stored.range;
             Ok(Entry {
                 position: start,
                 end,
@@ -136,7 +137,7 @@ impl LogReader {
             found
         });
         self.is_waiting = found.as_ref().is_err_and(ReadError::would_block);
-        self.loader.hold(self.is_waiting);
+        self.loader.pause_eviction(self.is_waiting);
         found
     }
 
@@ -181,7 +182,9 @@ impl LogReader {
                 open.file = Some(file);
             }
             Err(FrameError::Io(error)) => return Err(error),
-            Err(FrameError::Damage(kind)) => self.note(segment, 0..readable.end_offset, kind),
+            Err(FrameError::Damage(kind)) => {
+                self.report_damage(segment, 0..readable.end_offset, kind)
+            }
         }
         self.open = Some(open);
         Ok(())
@@ -274,7 +277,7 @@ impl LogReader {
             Err(FrameError::Damage(kind)) => {
                 let next = file.skip_damage(&mut self.window, offset, limit, kind)?;
                 let end = next.unwrap_or(limit);
-                self.note(segment, offset..end, kind);
+                self.report_damage(segment, offset..end, kind);
                 return Ok(FrameRead::Next(end));
             }
         };
@@ -289,10 +292,10 @@ impl LogReader {
                 if !wanted(&route) {
                     return Ok(None);
                 }
-                let stored = Stored {
+                let stored = StoredRecord {
                     file,
                     record,
-                    place: Position::new(segment, offset)..Position::new(segment, end),
+                    range: Position::new(segment, offset)..Position::new(segment, end),
                     limit,
                     route,
                 };
@@ -303,21 +306,21 @@ impl LogReader {
             Ok(Some(found)) => Ok(FrameRead::Found(found)),
             Err(FrameError::Io(error)) => Err(error),
             Err(FrameError::Damage(kind)) => {
-                self.note(segment, offset..end, kind);
+                self.report_damage(segment, offset..end, kind);
                 Ok(FrameRead::Next(end))
             }
         }
     }
 
-    fn note(&mut self, segment: u64, range: Range<u32>, kind: DamageKind) {
+    fn report_damage(&mut self, segment: u64, range: Range<u32>, kind: DamageKind) {
         self.damage.push(Damage::new(segment, range, kind));
     }
 }
 
 #[doc(hidden)]
 impl LogReader {
-    /// Where to go on if the last read has ended because the storage would block. No wanted record
-    /// is before that position, and `next` has reported the damage before it.
+    /// The position at which to resume, if the last read stopped because the storage would block.
+    /// No wanted record is before that position, and `next` has reported any damage before it.
     pub fn waits_at(&self) -> Option<Position> {
         self.is_waiting.then_some(self.reached)
     }
@@ -332,9 +335,10 @@ impl LogReader {
     ) -> Option<Outline> {
         let reported = self.damage.len();
         let found = self.find(readable, from, wanted, |loader, stored| {
-            let (record, route) = (stored.record, stored.route);
+            let record = stored.record;
+            let route = stored.route;
             let target = loader.target(stored.file, record.references().target, stored.limit)?;
-            Ok(Outline::of_stored(record, stored.place, target, route))
+            Ok(Outline::of_stored(record, stored.range, target, route))
         });
         let found = found.ok().flatten();
         // Damage of the header is only noticed when the file is opened.

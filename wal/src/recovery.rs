@@ -1,17 +1,17 @@
-//! Startup recovery of a log directory: loads its segments and cursors, reports damage, and finds
+//! Startup recovery of a WAL directory: loads its segments and cursors, reports damage, and finds
 //! each target's last record.
 
 mod repair;
 
 use crate::codec::record::access_record;
-use crate::cursor::backlogs::Backlogs;
+use crate::cursor::backlogs::RecoveredBacklogs;
 use crate::cursor::{self, CursorFile, CursorSet};
 use crate::error::{Damage, ReadError};
 use crate::format::{
     CURSOR_FILE, CURSOR_SLOT_BYTES, CURSOR_SLOT_DOUBLINGS_MAX, FILE_BYTES_LIMIT, Kind,
 };
 use crate::scrape::Position;
-use crate::segment::file::{FrameError, SegmentFile, Window};
+use crate::segment::file::{FrameError, ReadBuffer, SegmentFile};
 use crate::segment::header::parse_file_name;
 use crate::segment::index::Index;
 use crate::segment::load::Loader;
@@ -30,12 +30,12 @@ use std::sync::Arc;
 /// last scrape.
 const CACHE_BYTES: usize = 64 << 20;
 
-/// The result of recovering a log directory.
+/// The result of recovering a WAL directory.
 #[derive(Debug, Default)]
 pub struct Recovered {
     /// Segments of previous runs.
     pub segments: Segments,
-    /// The endpoints' saved positions in the log (cursors).
+    /// The endpoints' saved positions in the WAL (cursors).
     pub cursors: CursorSet,
     /// How many of the cursor file's two copies of the cursors were unreadable (0 to 2).
     pub cursor_slots_damaged: u32,
@@ -44,7 +44,7 @@ pub struct Recovered {
     /// Inclusive ranges of missing segment numbers. They were deleted by hand, or a failing disk
     /// never stored them.
     pub missing: Vec<(u64, u64)>,
-    /// Repairs that failed, for example in a read-only directory. The log is read as if they had
+    /// Repairs that failed, for example in a read-only directory. The WAL is read as if they had
     /// succeeded, and the next start retries them.
     pub unrepaired: Vec<ReadError>,
     /// The errors of the files that were skipped because they could not be read.
@@ -63,7 +63,7 @@ pub fn next_segment(storage: &dyn Storage, dir: &Path) -> Result<u64, ReadError>
     Ok(last.max(cursors).unwrap_or(0).saturating_add(1))
 }
 
-/// The file of a segment of the log in `dir`.
+/// The file of a segment of the WAL in `dir`.
 #[doc(hidden)]
 pub fn segment_path(dir: &Path, segment: u64) -> std::path::PathBuf {
     dir.join(crate::segment::header::file_name(segment))
@@ -90,13 +90,13 @@ pub fn mark_sent(storage: &dyn Storage, dir: &Path, endpoints: &[&str]) -> Resul
 
 /// Recovers the segments numbered below `before`. Trusts a valid index, and otherwise scans the
 /// frames. Truncates incomplete final writes and records that were rewritten to a later segment,
-/// and copies damaged bytes to `quarantine/`. Blocking; may run while the live log is being
+/// and copies damaged bytes to `quarantine/`. Blocking; may run while the live WAL is being
 /// written.
 ///
 /// # Errors
 /// The directory or a file cannot be read.
 pub fn recover(storage: &dyn Storage, dir: &Path, before: u64) -> Result<Recovered, ReadError> {
-    recover_or(storage, dir, before, &mut Err::<(), ReadError>)
+    recover_with(storage, dir, before, &mut Err::<(), ReadError>)
 }
 
 /// Like [`recover`], for a directory without a writer, but skips unreadable files and leaves them
@@ -106,7 +106,7 @@ pub fn recover(storage: &dyn Storage, dir: &Path, before: u64) -> Result<Recover
 /// The directory cannot be listed.
 pub fn recover_readable(storage: &dyn Storage, dir: &Path) -> Result<Recovered, ReadError> {
     let mut unreadable = Vec::new();
-    let mut recovered = recover_or(storage, dir, u64::MAX, &mut |error| {
+    let mut recovered = recover_with(storage, dir, u64::MAX, &mut |error| {
         unreadable.push(error);
         Ok(())
     })?;
@@ -114,9 +114,9 @@ pub fn recover_readable(storage: &dyn Storage, dir: &Path) -> Result<Recovered, 
     Ok(recovered)
 }
 
-/// Recovers a log directory. `on_unreadable` decides whether an unreadable file is skipped or is an
+/// Recovers a WAL directory. `on_unreadable` decides whether an unreadable file is skipped or is an
 /// error.
-fn recover_or(
+fn recover_with(
     storage: &dyn Storage,
     dir: &Path,
     before: u64,
@@ -135,8 +135,8 @@ fn recover_or(
     files.retain(|(segment, _)| *segment < before);
     let gaps = files.windows(2).map(|pair| (pair[0].0 + 1, pair[1].0 - 1));
     recovered.missing = gaps.filter(|(first, last)| first <= last).collect();
-    let replaced = replaced(storage, dir, &mut files, on_unreadable)?;
-    recovered.cursors.backlogs = Backlogs::new(&recovered.cursors);
+    let replaced = valid_ends(storage, dir, &mut files, on_unreadable)?;
+    recovered.cursors.backlogs = RecoveredBacklogs::new(&recovered.cursors);
     let mut repair = Repair {
         backlogs: &mut recovered.cursors.backlogs,
         storage,
@@ -168,7 +168,7 @@ fn recover_or(
 
 /// For each segment whose last records were written again to a later segment after a disk failure,
 /// returns the offset at which its valid records end. Removes unreadable files from `files`.
-fn replaced(
+fn valid_ends(
     storage: &dyn Storage,
     dir: &Path,
     files: &mut Vec<(u64, u64)>,
@@ -249,11 +249,11 @@ pub fn last_scrapes(
         seen: AHashSet::new(),
         open: None,
         loader: Loader::new(CACHE_BYTES),
-        window: Window::new(64 << 10),
+        window: ReadBuffer::new(64 << 10),
     }
 }
 
-/// An iterator over the last logged scrape of each target.
+/// An iterator over the last stored scrape of each target.
 #[derive(Debug)]
 pub struct LastScrapes {
     storage: Arc<dyn Storage>,
@@ -266,7 +266,7 @@ pub struct LastScrapes {
     seen: AHashSet<u64>,
     open: Option<LastRecords>,
     loader: Loader,
-    window: Window,
+    window: ReadBuffer,
 }
 
 /// An open segment, the end offset of its data, and, for each target left to read, the offsets of
@@ -286,7 +286,9 @@ impl Iterator for LastScrapes {
                     && let Ok(mut index) = index_of(&file)
                 {
                     // A key may have several definitions, and the latest record counts.
-                    (index.last_records).sort_unstable_by_key(|(_, record)| *record);
+                    index
+                        .last_records
+                        .sort_unstable_by_key(|(_, record)| *record);
                     self.open = Some((file, limit, index.last_records));
                 }
                 continue;
@@ -326,7 +328,7 @@ impl LastScrapes {
 
 /// The index of a segment, read or rebuilt.
 pub(crate) fn index_of(file: &SegmentFile) -> Result<Index, ReadError> {
-    let mut window = Window::new(64 << 10);
+    let mut window = ReadBuffer::new(64 << 10);
     Ok(match file.index(&mut window)? {
         Some((index, _)) => index,
         None => scan(file, file.len()?)?.index.finish(),

@@ -1,4 +1,4 @@
-//! Defines the record that the log stores for one scrape, and its position in the log.
+//! Defines the record that the WAL stores for one scrape, and its position in the WAL.
 
 pub use crate::compat::Sides;
 use crate::definition::{Layout, Route, Run, Target};
@@ -7,7 +7,7 @@ use std::sync::Arc;
 /// Bits of the NaN that marks a series as stale. Source: Prometheus model/value/value.go.
 pub const STALE_NAN_BITS: u64 = 0x7ff0_0000_0000_0002;
 
-/// A position in one shard's log. Later records have higher positions.
+/// A position in one shard's WAL. Later records have higher positions.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default)]
 pub struct Position {
     /// Sequence number of the segment, from 1.
@@ -24,7 +24,7 @@ impl Position {
     }
 }
 
-/// One scrape of one target, as given to the log and as read back from it.
+/// One scrape of one target, as given to the WAL and as read back from it.
 ///
 /// A successful scrape holds the exposed series and the automatic ones (`up`, ...). A failed scrape
 /// holds only the automatic series, and staleness markers for the series that vanished.
@@ -43,7 +43,7 @@ pub struct Scrape {
     pub values: Vec<f64>,
     /// Series that end here: each gets a sample of `STALE_NAN_BITS` at `timestamp_ms`.
     pub stale: Box<[Run]>,
-    /// Explicit timestamps, exemplars, histograms and other columns that most scrapes lack.
+    /// Explicit timestamps, exemplars, histograms and other columns that most scrapes do not have.
     pub sides: Option<Box<OptionalColumns>>,
 }
 
@@ -86,7 +86,7 @@ pub struct Exemplar {
     pub labels: Box<[(Box<str>, Box<str>)]>,
 }
 
-/// The encoded data of one sample, such as a native histogram. The log does not interpret it.
+/// The encoded data of one sample, such as a native histogram. The WAL does not interpret it.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct SideBytes {
     /// Position in `Scrape::values`.

@@ -34,9 +34,9 @@ pub enum DiskRead {
 pub enum DeletionCause {
     /// Every endpoint has acknowledged it.
     Acknowledged,
-    /// The log exceeds its size limit.
+    /// The WAL exceeds its size limit.
     RetentionBytes,
-    /// The segment exceeds the log's age limit.
+    /// The segment exceeds the WAL's age limit.
     RetentionAge,
 }
 
@@ -120,7 +120,8 @@ pub struct Segments {
     unknown_below: u64,
     /// The segment that must not be deleted while its file is replaced.
     held: Option<u64>,
-    /// Whether a segment whose file is deleted from outside will be copied back or removed here.
+    /// Whether the caller watches for segment files deleted by other programs. See
+    /// `ShardLog::set_watched`.
     pub(crate) is_watched: bool,
 }
 
@@ -194,8 +195,8 @@ impl Segments {
     }
 
     /// Marks all segments as closed and ending at their last written byte, after a disk failure
-    /// made the log drop its pending writes.
-    pub(crate) fn settle_all(&mut self) {
+    /// made the WAL drop its pending writes.
+    pub(crate) fn close_all(&mut self) {
         for info in self.by_number.values_mut().filter(|info| !info.settled) {
             info.open = false;
             info.settled = true;
@@ -232,7 +233,7 @@ impl Segments {
     }
 
     /// Whether the record that ends at `end` can be read from disk.
-    pub(crate) fn holds(&self, end: Position) -> OnDisk {
+    pub(crate) fn disk_status(&self, end: Position) -> OnDisk {
         match self.by_number.get(&end.segment) {
             Some(info) if end.offset <= info.written => OnDisk::Yes,
             Some(info) if !info.settled => OnDisk::NotYet,
@@ -286,14 +287,15 @@ impl Segments {
             .collect()
     }
 
-    /// The bytes that these segments may keep of a limit on all logs of `quota`.
+    /// This WAL's share of the size limit `bytes_max`, which applies to all WALs of `quota`
+    /// together.
     pub(crate) fn allowance(&self, quota: &Quota, bytes_max: u64) -> u64 {
         let settled = self.iter().take_while(|info| info.settled);
         let sizes = settled.map(|info| (info.last_ms(), info.bytes.into()));
-        quota.allowance(Measure::Disk, (self.bytes, sizes.collect()), bytes_max)
+        quota.allowance(Measure::Disk, self.bytes, sizes.collect(), bytes_max)
     }
 
-    /// Removes the oldest closed, fully written segments until the log is within its size and age
+    /// Removes the oldest closed, fully written segments until the WAL is within its size and age
     /// limits. Removed records between `low_water` and `tail_start`, the first record in memory,
     /// are reported as lost.
     pub(crate) fn retain(
@@ -329,14 +331,14 @@ impl Segments {
 
     /// Protects a segment from deletion until `let_go`. Returns false if the segment does not
     /// exist.
-    pub(crate) fn hold(&mut self, segment: u64) -> bool {
+    pub(crate) fn pin(&mut self, segment: u64) -> bool {
         let is_there = self.by_number.contains_key(&segment);
         self.held = is_there.then_some(segment);
         is_there
     }
 
     /// Allows the segment protected by `hold` to be deleted again.
-    pub(crate) fn let_go(&mut self) {
+    pub(crate) fn unpin(&mut self) {
         self.held = None;
     }
 

@@ -1,6 +1,6 @@
 //! Counts how many samples of a segment are for each endpoint.
 
-use crate::cursor::orphans::{BACKLOG_AGE_MS, Orphan};
+use crate::cursor::orphans::{BACKLOG_AGE_MS, OrphanedBacklog};
 use crate::error::ReadError;
 use crate::recovery::index_of;
 use crate::scrape::Position;
@@ -11,7 +11,7 @@ use crate::walk::{RecordHead, walk};
 use std::cmp::Ordering;
 use std::path::Path;
 
-/// A filter that selects the log records for one endpoint.
+/// A filter that selects the WAL records for one endpoint.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Owner {
     /// The endpoint's current and previous identities.
@@ -69,14 +69,19 @@ pub fn samples_for(
 }
 
 #[doc(hidden)]
-impl Orphan {
-    /// Counts the samples of the records that the endpoint lacks. Blocks on the disk.
+impl OrphanedBacklog {
+    /// Counts the samples that the endpoint has not acknowledged. This does blocking reads.
     ///
     /// # Errors
     /// A file cannot be read.
     pub fn count(&self, storage: &dyn Storage, dir: &Path) -> Result<u64, ReadError> {
-        let (names, all_until) = (self.names.clone(), self.all_until);
-        let (mut samples, owners) = (0, &[Owner { names, all_until }]);
+        let names = self.names.clone();
+        let backfill_until = self.backfill_until;
+        let mut samples = 0;
+        let owners = &[Owner {
+            names,
+            all_until: backfill_until,
+        }];
         for segment in &self.segments {
             let from = self.from.max(Position::new(*segment, 0));
             let counted = samples_for(storage, dir, *segment, from.offset, owners)?[0];
@@ -98,6 +103,6 @@ impl Orphan {
         let is_named = |name| head.route.endpoints.contains(name);
         head.position >= self.from
             && head.timestamp_ms.saturating_add(BACKLOG_AGE_MS) <= self.removed_at_ms
-            && (head.position < self.all_until || self.names.iter().any(is_named))
+            && (head.position < self.backfill_until || self.names.iter().any(is_named))
     }
 }

@@ -1,6 +1,6 @@
-//! Defines the counters and gauges of one shard's log.
+//! Defines the counters and gauges of one shard's WAL.
 
-/// The statistics of one shard's log. Fields are counters unless marked as gauges.
+/// The statistics of one shard's WAL. Fields are counters unless marked as gauges.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct LogStats {
     /// Records appended.
@@ -58,7 +58,7 @@ pub struct LogStats {
     pub failures_sync: u64,
     /// File operations that failed with an I/O error other than a full disk or a failed fsync.
     pub failures_io: u64,
-    /// How often the disk did not keep up, or did not answer for long.
+    /// How often the disk did not keep up, or was unresponsive for a long time.
     pub failures_slow: u64,
     /// The number of fsync calls.
     pub syncs: u64,

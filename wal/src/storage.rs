@@ -100,7 +100,7 @@ impl Storage for FsStorage {
         let mut list = Vec::new();
         for entry in entries {
             let entry = entry?;
-            // Skip a file name that is not UTF-8, because the log never creates one.
+            // Skip a file name that is not UTF-8, because the WAL never creates one.
             let Ok(name) = entry.file_name().into_string() else {
                 continue;
             };

@@ -7,7 +7,7 @@ use ahash::AHashMap;
 use std::collections::VecDeque;
 use std::sync::Arc;
 
-/// A record with its position in the log.
+/// A record with its position in the WAL.
 #[derive(Debug, Clone)]
 pub struct Entry {
     /// Where the record begins.
@@ -35,7 +35,7 @@ pub enum TailRead<'a> {
 pub(crate) struct Tail {
     entries: VecDeque<(Entry, u64)>,
     bytes: u64,
-    /// The position from which all of the log's records are still in memory.
+    /// The position from which all of the WAL's records are still in memory.
     start: Position,
     /// Each target's latest `Layout` (list of series). When a new one replaces it, the old one's
     /// memory is counted in `bytes`.
@@ -71,7 +71,7 @@ impl Tail {
         match self.layouts.get_mut(&entry.scrape.target.id) {
             Some(before) if before.id == layout.id => {}
             Some(before) => {
-                bytes += left_behind_bytes(before, layout);
+                bytes += obsolete_layout_bytes(before, layout);
                 *before = layout.clone();
             }
             None => {
@@ -179,7 +179,7 @@ fn record_bytes(scrape: &Scrape) -> u64 {
 /// Estimates the memory that only unread records keep alive after a target's list of series changes
 /// from `before` to `after`: the old list, and the blocks of series labels that only it uses. Other
 /// targets may still share those blocks.
-fn left_behind_bytes(before: &Layout, after: &Layout) -> u64 {
+fn obsolete_layout_bytes(before: &Layout, after: &Layout) -> u64 {
     let mut kept: Vec<Id> = after.runs.iter().map(|run| run.block.id).collect();
     kept.sort_unstable();
     let mut gone: Vec<&Block> = before

@@ -12,7 +12,7 @@ use crate::codec::definition::{DefinitionEncoder, plain_payload, read_layout, re
 use crate::codec::record::{RecordSummary, access_record};
 use crate::error::{DamageKind, ReadError};
 use crate::format::Kind;
-use crate::segment::file::{FrameError, SegmentFile, Window};
+use crate::segment::file::{FrameError, ReadBuffer, SegmentFile};
 use crate::segment::header::{SegmentHeader, append_trailer, file_name, thinned_name};
 use crate::segment::index::{Index, IndexBuilder};
 use crate::segment::map;
@@ -26,7 +26,7 @@ use std::path::{Path, PathBuf};
 /// How many bytes one step of rewriting a segment reads or writes.
 const STEP_BYTES: u64 = 1 << 20;
 /// The read-ahead size for scattered frames.
-const AHEAD_BYTES: usize = 16 << 10;
+const READ_AHEAD_BYTES: usize = 16 << 10;
 
 /// A segment that may be worth rewriting without the records already sent.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -73,7 +73,7 @@ pub enum Step {
 #[derive(Debug)]
 pub struct Thinning {
     dir: PathBuf,
-    wanted: Thinnable,
+    candidate: Thinnable,
     stage: Stage,
 }
 
@@ -81,7 +81,7 @@ pub struct Thinning {
 enum Stage {
     Begin,
     Choose(Box<Selection>),
-    Copy(Box<Copy>),
+    CopyState(Box<CopyState>),
     Check(Box<(Index, Thinned)>),
     End,
 }
@@ -94,8 +94,8 @@ struct Selection {
     records: Vec<u32>,
     examined: usize,
     kept: BTreeMap<u32, KeptFrame>,
-    window: Window,
-    definitions_window: Window,
+    window: ReadBuffer,
+    definitions_window: ReadBuffer,
 }
 
 /// A frame that goes into the smaller copy of the segment.
@@ -109,7 +109,7 @@ struct KeptFrame {
 
 /// The state of writing the smaller copy of the segment.
 #[derive(Debug)]
-struct Copy {
+struct CopyState {
     file: SegmentFile,
     /// The ranges left to copy, in reverse order.
     parts: Vec<(u32, u32)>,
@@ -127,14 +127,14 @@ impl Thinning {
     pub fn new(dir: &Path, wanted: Thinnable) -> Self {
         Self {
             dir: dir.to_path_buf(),
-            wanted,
+            candidate: wanted,
             stage: Stage::Begin,
         }
     }
 
     /// The number of the segment being rewritten.
     pub fn segment(&self) -> u64 {
-        self.wanted.segment
+        self.candidate.segment
     }
 
     /// Does the next step of rewriting the segment. After an error, call `discard` to delete the
@@ -146,7 +146,7 @@ impl Thinning {
         let done = match std::mem::replace(&mut self.stage, Stage::End) {
             Stage::Begin => self.begin(storage),
             Stage::Choose(selection) => self.choose(storage, selection),
-            Stage::Copy(copy) => self.copy(storage, copy).map_err(FrameError::Io),
+            Stage::CopyState(copy) => self.copy(storage, copy).map_err(FrameError::Io),
             Stage::Check(copied) => self.check(storage, &copied.0, copied.1),
             Stage::End => Ok(Step::Leave),
         };
@@ -167,7 +167,7 @@ impl Thinning {
     pub fn install(&self, storage: &dyn Storage) -> Result<(), ReadError> {
         let path = self.path();
         storage
-            .rename(&path, &self.dir.join(file_name(self.wanted.segment)))
+            .rename(&path, &self.dir.join(file_name(self.candidate.segment)))
             .map_err(|source| ReadError::new("rename", &path, source))?;
         // A failed directory sync is harmless: after a power cut the segment is either the original
         // or the smaller copy, and both are valid.
@@ -184,29 +184,33 @@ impl Thinning {
     }
 
     fn path(&self) -> PathBuf {
-        self.dir.join(thinned_name(self.wanted.segment))
+        self.dir.join(thinned_name(self.candidate.segment))
     }
 
     /// Finds the records that are still needed.
     fn begin(&mut self, storage: &dyn Storage) -> Result<Step, FrameError> {
-        let file = SegmentFile::open(storage, &self.dir, self.wanted.segment)?;
-        let mut window = Window::new(AHEAD_BYTES);
+        let file = SegmentFile::open(storage, &self.dir, self.candidate.segment)?;
+        let mut window = ReadBuffer::new(READ_AHEAD_BYTES);
         let index = match file.index(&mut window)? {
             Some((index, _)) => index,
             None => {
-                let found = scan(&file, self.wanted.data_end)?;
+                let found = scan(&file, self.candidate.data_end)?;
                 if !found.damage.is_empty() {
                     return Ok(Step::Leave);
                 }
                 found.index.finish()
             }
         };
-        let (mut records, mut samples) = (Vec::new(), 0);
+        let mut records = Vec::new();
+        let mut samples = 0;
         for route in &index.routes {
-            let frame = file.frame(&mut window, route.route, self.wanted.data_end)?;
+            let frame = file.frame(&mut window, route.route, self.candidate.data_end)?;
             let mut scratch = AlignedVec::new();
             let plain = plain_payload(frame.0.flags, frame.1, &mut scratch)?;
-            if (read_route(plain)?.identities()).any(|name| !self.wanted.done.contains(name)) {
+            if read_route(plain)?
+                .identities()
+                .any(|name| !self.candidate.done.contains(name))
+            {
                 samples += route.samples_from(0);
                 records.extend_from_slice(&route.offsets);
             }
@@ -214,15 +218,15 @@ impl Thinning {
         if samples > index.samples_from(0) / 2 {
             return Ok(Step::Leave);
         }
-        records.retain(|record| *record < self.wanted.data_end);
+        records.retain(|record| *record < self.candidate.data_end);
         records.sort_unstable();
         self.stage = Stage::Choose(Box::new(Selection {
             file,
             records,
             examined: 0,
             kept: BTreeMap::new(),
-            window: Window::new(STEP_BYTES as usize / 4),
-            definitions_window: Window::new(AHEAD_BYTES),
+            window: ReadBuffer::new(STEP_BYTES as usize / 4),
+            definitions_window: ReadBuffer::new(READ_AHEAD_BYTES),
         }));
         Ok(Step::More)
     }
@@ -234,7 +238,7 @@ impl Thinning {
         storage: &dyn Storage,
         mut selection: Box<Selection>,
     ) -> Result<Step, FrameError> {
-        let limit = self.wanted.data_end;
+        let limit = self.candidate.data_end;
         let mut bytes = 0;
         while bytes < STEP_BYTES {
             let Some(record) = selection.records.get(selection.examined).copied() else {
@@ -253,7 +257,7 @@ impl Thinning {
         selection: Selection,
     ) -> Result<Step, FrameError> {
         let Selection { file, kept, .. } = selection;
-        let segment = self.wanted.segment;
+        let segment = self.candidate.segment;
         let seed = file.header.seed();
         let mut index = IndexBuilder::new();
         let mut parts: Vec<(u32, u32)> = Vec::new();
@@ -269,7 +273,7 @@ impl Thinning {
             }
         }
         let index = index.finish();
-        let data_end = self.wanted.data_end;
+        let data_end = self.candidate.data_end;
         let mut end = Vec::new();
         let seq = kept.len() as u32;
         let archive = |out: &mut Vec<u8>| index.archive(out);
@@ -295,7 +299,7 @@ impl Thinning {
         let map_bytes = map.len() as u32;
         let kept_bytes: u64 = whole().map(|(from, to)| u64::from(to - from)).sum();
         let bytes = map::parts_at(map_bytes) + kept_bytes;
-        if bytes > u64::from(self.wanted.bytes) / 2 {
+        if bytes > u64::from(self.candidate.bytes) / 2 {
             return Ok(Step::Leave);
         }
         let header = SegmentHeader {
@@ -308,7 +312,7 @@ impl Thinning {
         buffer.extend_from_slice(&map);
         parts.reverse();
         self.discard(storage)?;
-        self.stage = Stage::Copy(Box::new(Copy {
+        self.stage = Stage::CopyState(Box::new(CopyState {
             thinned: Thinned {
                 segment,
                 bytes: bytes as u32,
@@ -327,12 +331,12 @@ impl Thinning {
     }
 
     /// Copies the next batch of kept byte ranges into the new file, and syncs it.
-    fn copy(&mut self, storage: &dyn Storage, mut copy: Box<Copy>) -> Result<Step, ReadError> {
+    fn copy(&mut self, storage: &dyn Storage, mut copy: Box<CopyState>) -> Result<Step, ReadError> {
         while (copy.buffer.len() as u64) < STEP_BYTES
             && let Some((from, to)) = copy.parts.pop()
         {
-            let room = STEP_BYTES - copy.buffer.len() as u64;
-            let some = to.min(from.saturating_add(room as u32));
+            let capacity = STEP_BYTES - copy.buffer.len() as u64;
+            let some = to.min(from.saturating_add(capacity as u32));
             copy.buffer.extend_from_slice(&copy.file.raw(from, some)?);
             if some < to {
                 copy.parts.push((some, to));
@@ -350,7 +354,7 @@ impl Thinning {
         copy.buffer.clear();
         self.stage = match is_last {
             true => Stage::Check(Box::new((copy.index, copy.thinned))),
-            false => Stage::Copy(copy),
+            false => Stage::CopyState(copy),
         };
         Ok(Step::More)
     }
@@ -365,11 +369,11 @@ impl Thinning {
     ) -> Result<Step, FrameError> {
         let path = self.path();
         let file = SegmentFile::open_at(storage, path.clone(), thinned.segment)?;
-        let mut window = Window::new(AHEAD_BYTES);
+        let mut window = ReadBuffer::new(READ_AHEAD_BYTES);
         let written = file.index(&mut window)?;
         let found = scan(&file, file.len()?)?;
         let is_whole = file.stored_bytes()? == u64::from(thinned.bytes)
-            && written == Some((index.clone(), self.wanted.data_end))
+            && written == Some((index.clone(), self.candidate.data_end))
             && found.damage.is_empty()
             && found.index.finish() == *index;
         if !is_whole {

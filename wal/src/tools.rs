@@ -1,4 +1,4 @@
-//! Inspects and verifies a log directory for the `ringscrape wal` commands.
+//! Inspects and verifies a WAL directory for the `ringscrape wal` commands.
 //!
 //! `walk` lists records, `survey` sums them, `labels` decodes series, and `cut` removes old
 //! records. All except `cut` only read, so they are safe beside a running process.
@@ -10,7 +10,7 @@ use crate::format::{CURSOR_FILE, FRAMES_START, KINDS, Kind, TRAILER_FRAME_BYTES}
 use crate::reader::LogReader;
 use crate::recovery::{read_cursors, segment_files};
 use crate::scrape::Position;
-use crate::segment::file::{FrameError, SegmentFile, Window};
+use crate::segment::file::{FrameError, ReadBuffer, SegmentFile};
 use crate::segment::header::parse_file_name;
 use crate::segment::index::Index;
 use crate::segment::scan::{scan, scan_each};
@@ -45,7 +45,7 @@ pub fn shares_timestamps(storage: &dyn Storage, dir: &Path) -> Result<bool, Read
             shares |= record
                 .sides
                 .as_ref()
-                .is_some_and(|it| it.shares_timestamps());
+                .is_some_and(|disk| disk.shares_timestamps());
             Ok(())
         })?;
         if shares {
@@ -110,8 +110,8 @@ pub fn segments(storage: &dyn Storage, dir: &Path) -> Result<Vec<u64>, ReadError
     Ok(files.into_iter().map(|(segment, _)| segment).collect())
 }
 
-/// Finds the log directories at `path` and returns their names and paths: either `path` itself, or
-/// the `shard-NNN` directories in it or in its `wal` directory. Logs of earlier shard counts
+/// Finds the WAL directories at `path` and returns their names and paths: either `path` itself, or
+/// the `shard-NNN` directories in it or in its `wal` directory. WALs of earlier shard counts
 /// (`former-NNNNNN/shard-NNN`) come first.
 ///
 /// # Errors
@@ -127,7 +127,7 @@ pub fn log_dirs(storage: &dyn Storage, path: &Path) -> Result<Vec<(String, PathB
         let name = path.file_name().unwrap_or_default().to_string_lossy();
         return Ok(vec![(name.into_owned(), path.to_path_buf())]);
     }
-    // A directory that was in the way of a running process's log is no part of it.
+    // Skip directories that a running process moved aside because they blocked its WAL's path.
     let is_named =
         |name: &str, start: &str| name.starts_with(start) && !name.ends_with(".replaced");
     let below = path.join("wal");
@@ -139,19 +139,19 @@ pub fn log_dirs(storage: &dyn Storage, path: &Path) -> Result<Vec<(String, PathB
             names.sort_unstable();
             names
         };
-        let mut logs = Vec::new();
+        let mut wals = Vec::new();
         for former in below("former-") {
             let shards = list(&dir.join(&former))?;
             let shards = shards
                 .iter()
                 .filter(|entry| is_named(&entry.name, "shard-"));
-            logs.extend(shards.map(|shard| format!("{former}/{}", shard.name)));
+            wals.extend(shards.map(|shard| format!("{former}/{}", shard.name)));
         }
-        logs.sort_unstable();
-        logs.extend(below("shard-"));
-        if !logs.is_empty() {
+        wals.sort_unstable();
+        wals.extend(below("shard-"));
+        if !wals.is_empty() {
             let with_path = |name: String| (name.clone(), dir.join(name));
-            return Ok(logs.into_iter().map(with_path).collect());
+            return Ok(wals.into_iter().map(with_path).collect());
         }
     }
     Ok(Vec::new())
@@ -197,7 +197,7 @@ pub fn verify(
     let len = file.len()?;
     report.bytes = file.stored_bytes()?;
     report.created_ms = file.header.created_ms;
-    let mut window = Window::new(1 << 20);
+    let mut window = ReadBuffer::new(1 << 20);
     let index = file.index(&mut window)?;
     let found = scan(&file, len)?;
     report.data_end = found.data_end;
@@ -243,7 +243,7 @@ pub fn indexes(
             ));
         }
     };
-    let mut window = Window::new(64 << 10);
+    let mut window = ReadBuffer::new(64 << 10);
     let written = file.index(&mut window)?.map(|(index, _)| index);
     let rebuilt = scan(&file, file.len()?)?.index.finish();
     Ok((written, rebuilt))
@@ -275,7 +275,7 @@ pub fn for_each_record(
 fn count_frames(
     file: &SegmentFile,
     len: u32,
-    window: &mut Window,
+    window: &mut ReadBuffer,
     report: &mut SegmentReport,
 ) -> Result<(), ReadError> {
     let mut offset = file.stored_from(FRAMES_START);

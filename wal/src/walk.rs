@@ -69,7 +69,7 @@ pub fn walk(
 /// Decodes a record, unless that is damaged or cannot be read.
 type Decode<'a> = &'a mut dyn FnMut() -> Option<Arc<Scrape>>;
 
-/// Like [`walk`], but `each` may have a record decoded.
+/// Like [`walk`], but also gives `each` a callback that decodes the record.
 #[doc(hidden)]
 pub fn walk_decoding(
     storage: &dyn Storage,

@@ -1,10 +1,6 @@
 //! Renders metric families as a response body, plain or gzipped.
 //!
-//! A body starts with a short prefix (`front`) with the series that counts the target's responses.
-//! The rest, called the shared part, is the same for all targets that expose the same series, so it
-//! is compressed only once. In gzip the prefix is a stored block. A stored block ends on a byte
-//! boundary, so the compressed part can follow unchanged (RFC 1951 3.2.4). The checksums of the two
-//! parts are combined (RFC 1952 8).
+//! A body starts with a short prefix with the series that counts the target's responses.
 
 use std::io::Write as _;
 use std::sync::Arc;
@@ -202,7 +198,7 @@ impl Skeleton {
 }
 
 /// Appends the start of response `n` of `target`, which holds only the response counter.
-pub(crate) fn front(target: u32, n: u64, format: Format, host: Option<&str>, out: &mut Vec<u8>) {
+pub(crate) fn prefix(target: u32, n: u64, format: Format, host: Option<&str>, out: &mut Vec<u8>) {
     let family = match format {
         Format::Text => RESPONSES,
         Format::OpenMetrics => RESPONSES.trim_end_matches("_total"),
@@ -318,27 +314,27 @@ impl Encoder {
 }
 
 /// Returns the bytes to send before and after [`SharedPart::bytes`] so that the whole is one gzip
-/// member holding `front` followed by `rest`.
+/// member holding `prefix` followed by `rest`.
 ///
-/// `front` must be at most 65,535 bytes. The layout is: gzip header (10 bytes), stored block header
-/// (5), `front`, `rest`, CRC-32 (4), length (4).
-pub(crate) fn gzip_around(front: &[u8], rest: &SharedPart) -> (Vec<u8>, [u8; 8]) {
-    let length = u16::try_from(front.len()).expect("BUG: the body prefix exceeds 65,535 bytes");
-    let mut before = Vec::with_capacity(15 + front.len());
+/// `prefix` must be at most 65,535 bytes. The layout is: gzip header (10 bytes), stored block
+/// header (5), `prefix`, `rest`, CRC-32 (4), length (4).
+pub(crate) fn gzip_around(prefix: &[u8], rest: &SharedPart) -> (Vec<u8>, [u8; 8]) {
+    let length = u16::try_from(prefix.len()).expect("BUG: the body prefix exceeds 65,535 bytes");
+    let mut before = Vec::with_capacity(15 + prefix.len());
     before.extend_from_slice(&[0x1f, 0x8b, 8, 0, 0, 0, 0, 0, 4, 255]);
     before.push(0);
     before.extend_from_slice(&length.to_le_bytes());
     before.extend_from_slice(&(!length).to_le_bytes());
-    before.extend_from_slice(front);
+    before.extend_from_slice(prefix);
     let mut crc = crc32fast::Hasher::new();
-    crc.update(front);
+    crc.update(prefix);
     crc.combine(&crc32fast::Hasher::new_with_initial_len(
         rest.crc,
         rest.plain_len,
     ));
     let mut after = [0; 8];
     after[..4].copy_from_slice(&crc.finalize().to_le_bytes());
-    let total = front.len() as u64 + rest.plain_len;
+    let total = prefix.len() as u64 + rest.plain_len;
     after[4..].copy_from_slice(&(total as u32).to_le_bytes());
     (before, after)
 }
@@ -353,7 +349,7 @@ mod tests {
 
     fn body(skeleton: &Skeleton, place: u32, format: Format, host: Option<&str>) -> String {
         let mut out = Vec::new();
-        front(7, 1, format, host, &mut out);
+        prefix(7, 1, format, host, &mut out);
         skeleton.render(place, format, host, &mut out);
         String::from_utf8(out).unwrap()
     }
@@ -368,7 +364,7 @@ mod tests {
         let mut rest = Vec::new();
         skeleton.render(3, Format::Text, None, &mut rest);
         let mut first = Vec::new();
-        front(5, 9, Format::Text, None, &mut first);
+        prefix(5, 9, Format::Text, None, &mut first);
         let encoded = Encoder::new().encode(&rest, true);
         let (before, after) = gzip_around(&first, &encoded);
         let member = [&before, &encoded.bytes[..], &after].concat();

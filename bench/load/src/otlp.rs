@@ -13,12 +13,13 @@ const PLAIN_BYTES_MAX: u32 = 128 << 20;
 /// it has exponential histograms or summaries.
 pub fn as_remote_write(body: &[u8]) -> Option<Vec<u8>> {
     let len = u32::from_le_bytes(*body.strip_prefix(&GZIP)?.last_chunk()?);
-    let (mut plain, mut out) = (vec![0; len.min(PLAIN_BYTES_MAX) as usize], Vec::new());
+    let mut plain = vec![0; len.min(PLAIN_BYTES_MAX) as usize];
+    let mut out = Vec::new();
     libdeflater::Decompressor::new()
         .gzip_decompress(body, &mut plain)
         .ok()?;
     for resource in parts(&plain, 1) {
-        let of_resource = parts(resource, 1).flat_map(|own| labels(own, 1));
+        let of_resource = parts(resource, 1).flat_map(|attributes| labels(attributes, 1));
         let of_resource = Vec::from_iter(of_resource.filter_map(|(name, value)| match name {
             b"service.name" => Some((&b"job"[..], value)),
             b"service.instance.id" => Some((&b"instance"[..], value)),
@@ -55,7 +56,8 @@ pub fn as_remote_write(body: &[u8]) -> Option<Vec<u8>> {
 fn histogram_samples(point: &[u8]) -> Vec<(&'static str, Option<String>, u64)> {
     let words = |field| parts(point, field).flat_map(|packed| packed.as_chunks().0);
     let bounds = words(7).map(|word| f64::from_le_bytes(*word).to_string());
-    let (mut samples, mut below) = (Vec::new(), 0.0_f64);
+    let mut samples = Vec::new();
+    let mut below = 0.0_f64;
     for (count, bound) in words(6).zip(bounds.chain(["+Inf".to_owned()])) {
         below += u64::from_le_bytes(*count) as f64;
         samples.push(("_bucket", Some(bound), below.to_bits()));
@@ -67,7 +69,8 @@ fn histogram_samples(point: &[u8]) -> Vec<(&'static str, Option<String>, u64)> {
 }
 
 fn series(labels: &[(&[u8], &[u8])], bits: u64, at_ms: u64) -> Vec<u8> {
-    let (mut series, mut inner) = (Vec::new(), Vec::new());
+    let mut series = Vec::new();
+    let mut inner = Vec::new();
     for (name, value) in labels {
         put(&mut inner, 1, name);
         put(&mut inner, 2, value);
@@ -83,7 +86,7 @@ fn series(labels: &[(&[u8], &[u8])], bits: u64, at_ms: u64) -> Vec<u8> {
 fn fields(message: &[u8], number: u64) -> impl Iterator<Item = Field<'_>> {
     let mut reader = Reader(message);
     let all = std::iter::from_fn(move || reader.field().ok()?);
-    all.filter_map(move |(own, field)| (own == number).then_some(field))
+    all.filter_map(move |(field_number, field)| (field_number == number).then_some(field))
 }
 
 fn parts(message: &[u8], number: u64) -> impl Iterator<Item = &[u8]> {

@@ -47,7 +47,7 @@ pub(crate) fn report(report: &impl Serialize, path: Option<&Path>) -> Result<(),
 /// # Errors
 /// `Http` if the request fails or the response cannot be parsed.
 pub(crate) fn fetch<T: DeserializeOwned>(address: SocketAddr, path: &str) -> Result<T, Error> {
-    // The answer waits behind the first requests of millions of new series.
+    // The response waits behind the first requests of millions of new series.
     let body = client::get_within(address, path, std::time::Duration::from_secs(120))?;
     serde_json::from_slice(&body).map_err(|error| Error::Http {
         url: format!("http://{address}{path}"),

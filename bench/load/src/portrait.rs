@@ -108,8 +108,9 @@ fn stats_of(profile: Profile, unlike: bool, args: &ProfileArgs) -> BodyStats {
     let skeleton = Skeleton::new(&families(profile, args.series as usize - 2), cycle, churn);
     let body = |target: u32, place: u32| {
         let host = unlike.then(|| body::host(target));
-        let (n, mut out) = (u64::from(place) + 1, Vec::new());
-        body::front(target, n, Format::Text, host.as_deref(), &mut out);
+        let n = u64::from(place) + 1;
+        let mut out = Vec::new();
+        body::prefix(target, n, Format::Text, host.as_deref(), &mut out);
         skeleton.render(place, Format::Text, host.as_deref(), &mut out);
         String::from_utf8_lossy(&out).into_owned()
     };

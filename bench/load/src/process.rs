@@ -127,7 +127,7 @@ impl Process {
             read("comm").filter(|name| name.starts_with("shard-"))?;
             read("schedstat")?.split(' ').next()?.parse::<f64>().ok()
         });
-        let shards = shard_ns.reduce(|sum, one| sum + one)? / 1e9;
+        let shards = shard_ns.reduce(|sum, ns| sum + ns)? / 1e9;
         Some((sys::process_cpu_seconds(&self.child)?, shards))
     }
 

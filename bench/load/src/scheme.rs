@@ -106,7 +106,8 @@ pub fn place(target: u32, n: u64, cycle: u32) -> u32 {
 /// value.
 const MAGNITUDES: [(u64, u64, u64); 16] = {
     let mut table = [(1, 1, 1); 16];
-    let (mut power, mut limit) = (0, 1u64);
+    let mut power = 0;
+    let mut limit = 1u64;
     while power < 16 {
         let stride = if limit < 20_000 { 1 } else { limit / 20_000 };
         table[power] = (limit, stride, 1 + limit / 1_000_000);

@@ -78,7 +78,8 @@ struct Control([u8; 64]);
 /// Receives into `buffer`. Returns the length and, if the kernel gives it, the arrival time in
 /// nanoseconds since the Unix epoch.
 pub(crate) fn receive(stream: &TcpStream, buffer: &mut [u8]) -> io::Result<(usize, Option<u64>)> {
-    let (mut parts, mut control) = ([IoSliceMut::new(buffer)], Control([0; 64]));
+    let mut parts = [IoSliceMut::new(buffer)];
+    let mut control = Control([0; 64]);
     let control = Some(&mut control.0[..]);
     let message = recvmsg::<()>(stream.as_raw_fd(), &mut parts, control, MsgFlags::empty())?;
     let stamp = match message.cmsgs().ok().and_then(|mut all| all.next()) {

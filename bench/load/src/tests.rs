@@ -26,14 +26,14 @@ fn http(address: SocketAddr, request: &[u8]) -> (u16, String, Vec<u8>) {
     let mut stream = TcpStream::connect(address).unwrap();
     stream.set_read_timeout(Some(READ_TIMEOUT)).unwrap();
     stream.write_all(request).unwrap();
-    let mut answer = Vec::new();
-    stream.read_to_end(&mut answer).unwrap();
-    let Some(end) = answer.windows(4).position(|four| four == b"\r\n\r\n") else {
-        return (0, String::new(), answer);
+    let mut response = Vec::new();
+    stream.read_to_end(&mut response).unwrap();
+    let Some(end) = response.windows(4).position(|four| four == b"\r\n\r\n") else {
+        return (0, String::new(), response);
     };
-    let head = String::from_utf8(answer[..end].to_vec()).unwrap();
+    let head = String::from_utf8(response[..end].to_vec()).unwrap();
     let status = head.split(' ').nth(1).unwrap().parse().unwrap();
-    (status, head, answer.split_off(end + 4))
+    (status, head, response.split_off(end + 4))
 }
 
 fn get(address: SocketAddr, path: &str, headers: &str) -> (u16, String, Vec<u8>) {
@@ -196,7 +196,8 @@ fn every_profile_and_encoding_is_verified() {
         .unwrap();
         let sink = Sink::start(&sink_args()).unwrap();
         agent(&fleet, &sink, 30, &headers);
-        let (sent, got) = (fleet.stop().unwrap(), sink.stop().unwrap());
+        let sent = fleet.stop().unwrap();
+        let got = sink.stop().unwrap();
         assert!(
             got.verified,
             "{profile:?}: {} {:?}",
@@ -240,12 +241,14 @@ fn churned_series_come_back_after_a_cycle() {
 #[test]
 fn faults_do_not_count_as_responses() {
     let mut args = fleet_args();
-    (args.faults.status_500, args.faults.truncate) = (50.0, 50.0);
+    args.faults.status_500 = 50.0;
+    args.faults.truncate = 50.0;
     args.faults.every = 3;
     let fleet = Fleet::start(&args).unwrap();
     let sink = Sink::start(&sink_args()).unwrap();
     agent(&fleet, &sink, 12, GZIP);
-    let (sent, got) = (fleet.stop().unwrap(), sink.stop().unwrap());
+    let sent = fleet.stop().unwrap();
+    let got = sink.stop().unwrap();
     assert!(got.verified, "{} {:?}", got.reason, got.defects);
     assert_eq!((sent.scrapes, sent.faults, sent.completed), (72, 24, 48));
     assert_eq!((got.ups, got.downs), (48, 24));
@@ -311,26 +314,35 @@ fn a_series_goes_on_from_one_protocol_to_the_next() {
             for target in &targets {
                 let samples = scrape(target, "").unwrap();
                 let all = series(&samples, START_MS + slot * INTERVAL_MS);
-                let (v1, v2) = (encode::request(&all), encode::request_v2(&all));
+                let v1 = encode::request(&all);
+                let v2 = encode::request_v2(&all);
                 let (headers, body) = match (slot + first) % 3 {
                     0 => ("", snappy(&v1)),
                     1 => (ZSTD, zstd::bulk::compress(&v1, 1).unwrap()),
                     _ => (V2, snappy(&v2)),
                 };
-                let (status, answer) = post_as(sink.address(), headers, &body);
+                let (status, response) = post_as(sink.address(), headers, &body);
                 assert_eq!(status, 204);
                 let written = format!(
                     "X-Prometheus-Remote-Write-Samples-Written: {}",
                     samples.len()
                 );
-                assert_eq!(answer.contains(&written), headers == V2, "{answer}");
+                assert_eq!(response.contains(&written), headers == V2, "{response}");
             }
         }
         let got = sink.stop().unwrap();
         assert!(got.verified, "{} {:?}", got.reason, got.defects);
-        let names: Vec<_> = got.protocols.iter().map(|it| &*it.protocol).collect();
+        let names: Vec<_> = got
+            .protocols
+            .iter()
+            .map(|protocol| &*protocol.protocol)
+            .collect();
         assert_eq!(names, ["snappy 1.0", "zstd 1.0", "snappy 2.0"]);
-        assert!(got.protocols.iter().all(|it| it.samples == got.samples / 3));
+        assert!(
+            got.protocols
+                .iter()
+                .all(|protocol| protocol.samples == got.samples / 3)
+        );
     }
 }
 
@@ -373,12 +385,13 @@ fn bad_requests_are_refused_and_counted() {
 }
 
 #[test]
-fn a_client_that_gives_up_on_a_late_answer_has_not_been_answered() {
+fn a_client_that_gives_up_on_a_late_response_has_not_been_answered() {
     let mut args = FleetArgs {
         targets: 1,
         ..fleet_args()
     };
-    (args.faults.slow, args.faults.slow_delay) = (100.0, Duration::from_millis(300));
+    args.faults.slow = 100.0;
+    args.faults.slow_delay = Duration::from_millis(300);
     let fleet = Fleet::start(&args).unwrap();
     let target = &targets(&fleet)[0];
     let mut stream = TcpStream::connect(target.address).unwrap();

@@ -116,7 +116,8 @@ fn v2_benches(
 fn encode_benches(criterion: &mut Criterion) {
     let mut group = criterion.benchmark_group("encode");
     let mut compressor = Compressor::new();
-    let (node, kube) = (node_like(SAMPLES, 1), kube_like(SAMPLES, 1));
+    let node = node_like(SAMPLES, 1);
+    let kube = kube_like(SAMPLES, 1);
     for (name, batch) in [
         ("node replicas", Batch::new(&node, Logged::of_another)),
         ("node pods", Batch::new(&node, Logged::of_a_pod)),

@@ -23,9 +23,9 @@ const NOW: Now = Now {
     unix_ns: 0,
 };
 const HEADROOM: usize = 8 * 1024;
-const ROOM: usize = 64 * 1024;
+const CAPACITY: usize = 64 * 1024;
 
-/// A fake network driver that immediately answers every request with the same response.
+/// A fake network driver that immediately responds to every request with the same response.
 struct Replay {
     response: Arc<[u8]>,
     buffer: Vec<u8>,
@@ -53,7 +53,7 @@ impl Driver for Replay {
         if rest.is_empty() {
             return Err(io::ErrorKind::WouldBlock.into());
         }
-        let len = rest.len().min(ROOM);
+        let len = rest.len().min(CAPACITY);
         self.buffer[HEADROOM..HEADROOM + len].copy_from_slice(&rest[..len]);
         connection.0 += len;
         Ok(Received {
@@ -163,7 +163,7 @@ fn fetch(c: &mut Criterion) {
             for (way, whole_body_bytes_max) in [("whole", 1 << 20), ("pieces", 0)] {
                 let driver = Replay {
                     response: response(&body, is_chunked),
-                    buffer: vec![0; HEADROOM + ROOM],
+                    buffer: vec![0; HEADROOM + CAPACITY],
                     events: VecDeque::new(),
                 };
                 let limits = FetcherLimits {
@@ -175,7 +175,8 @@ fn fetch(c: &mut Criterion) {
                 group.bench_function(format!("{form}/{way}"), |b| {
                     b.iter(|| {
                         let done = sink.done;
-                        let (request, addresses) = (Arc::clone(&request), Arc::clone(&addresses));
+                        let request = Arc::clone(&request);
+                        let addresses = Arc::clone(&addresses);
                         fetcher.start(0, request, addresses, NOW, &mut sink);
                         while sink.done == done {
                             fetcher

@@ -22,7 +22,8 @@ const WARM_ROUNDS: usize = 12;
 /// Returns the text between the sample values of `body`, concatenated, and the offset at which each
 /// piece of that text ends.
 fn prefixes(body: &[u8]) -> (Vec<u8>, Vec<usize>) {
-    let (mut text, mut ends) = (Vec::new(), Vec::new());
+    let mut text = Vec::new();
+    let mut ends = Vec::new();
     let mut rest = body;
     while let Ok(Next::Sample(piece)) = next_piece(Dialect::Text, rest, true) {
         text.extend_from_slice(piece.prefix);
@@ -35,7 +36,9 @@ fn prefixes(body: &[u8]) -> (Vec<u8>, Vec<usize>) {
 /// Compares `body` with `text`, the cached text between its sample values, and parses the values.
 /// Returns their sum, or `None` on a mismatch.
 fn walk(text: &[u8], ends: &[usize], body: &[u8]) -> Option<f64> {
-    let (mut start, mut at, mut sum) = (0, 0, 0.0);
+    let mut start = 0;
+    let mut at = 0;
+    let mut sum = 0.0;
     for &end in ends {
         let prefix = &text[start..end];
         if !body.get(at..)?.starts_with(prefix) {
@@ -52,43 +55,43 @@ fn walk(text: &[u8], ends: &[usize], body: &[u8]) -> Option<f64> {
 
 fn match_benches(criterion: &mut Criterion) {
     let mut group = criterion.benchmark_group("match");
-    for (name, one, two) in [
+    for (name, first, second) in [
         ("node", node_like(SAMPLES, 1), node_like(SAMPLES, 99)),
         ("kube", kube_like(SAMPLES, 1), kube_like(SAMPLES, 99)),
     ] {
-        let (text, ends) = prefixes(one.as_bytes());
+        let (text, ends) = prefixes(first.as_bytes());
         group.throughput(Throughput::Elements(ends.len() as u64));
         group.bench_function(format!("{name}/steady"), |bench| {
             let mut scraper = Scraper::default();
-            scraper.scrape(&one);
-            let matched = scraper.scrape(&two);
+            scraper.scrape(&first);
+            let matched = scraper.scrape(&second);
             assert_eq!(matched as usize, ends.len(), "all lines match");
-            let mut bodies = [&one, &two].into_iter().cycle();
+            let mut bodies = [&first, &second].into_iter().cycle();
             bench.iter(|| bodies.next().map(|body| scraper.scrape(black_box(body))));
         });
         group.bench_function(format!("{name}/churn_5_percent"), |bench| {
             let mut scraper = Scraper::default();
-            let bodies = [churned(&one, 3), churned(&two, 11)];
+            let bodies = [churned(&first, 3), churned(&second, 11)];
             let mut bodies = bodies.iter().cycle();
             bench.iter(|| bodies.next().map(|body| scraper.scrape(black_box(body))));
         });
         group.bench_function(format!("{name}/first"), |bench| {
-            bench.iter(|| Scraper::default().scrape(black_box(&one)));
+            bench.iter(|| Scraper::default().scrape(black_box(&first)));
         });
         group.bench_function(format!("{name}/first_replica"), |bench| {
             let mut scraper = Scraper::default();
-            scraper.scrape(&one);
+            scraper.scrape(&first);
             bench.iter(|| {
                 scraper.state = unknown_target();
-                scraper.scrape(black_box(&one))
+                scraper.scrape(black_box(&first))
             });
         });
         let own = |number: usize, body: &str| body.replace("=\"", &format!("=\"{number}-"));
         for (kind, count) in [("like", LIKE_TARGETS), ("unlike", UNLIKE_TARGETS)] {
             let mut scraper = Scraper::default();
             let bodies: Vec<_> = match kind {
-                "like" => vec![one.clone(); 8],
-                _ => (0..count).map(|number| own(number, &one)).collect(),
+                "like" => vec![first.clone(); 8],
+                _ => (0..count).map(|number| own(number, &first)).collect(),
             };
             let mut states: Vec<_> = (0..count).map(|_| unknown_target()).collect();
             let mut next = 0;
@@ -110,7 +113,9 @@ fn match_benches(criterion: &mut Criterion) {
             });
         }
         group.bench_function(format!("{name}/floor"), |bench| {
-            bench.iter(|| walk(&text, &ends, black_box(two.as_bytes())).expect("BUG: other text"));
+            bench.iter(|| {
+                walk(&text, &ends, black_box(second.as_bytes())).expect("BUG: other text")
+            });
         });
     }
     group.finish();

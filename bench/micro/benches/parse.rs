@@ -14,7 +14,8 @@ use ringscrape_wal::definition::FamilyKind;
 const SAMPLES: usize = 1_000;
 
 fn pieces(dialect: Dialect, body: &[u8], mut each: impl FnMut(&Piece<'_>)) -> usize {
-    let (mut at, mut count) = (0, 0);
+    let mut at = 0;
+    let mut count = 0;
     loop {
         match next_piece(dialect, &body[at..], true) {
             Ok(Next::Sample(piece)) => {

@@ -1,4 +1,4 @@
-//! Measures appending scrapes to the write-ahead log without file I/O, with a copy of the values as
+//! Measures appending scrapes to the WAL without file I/O, with a copy of the values as
 //! baseline.
 //!
 //! In the `steady` case, values change like counters and gauges. In the `random` case, successive
@@ -9,7 +9,7 @@ use std::sync::Arc;
 
 use criterion::measurement::WallTime;
 use criterion::{BenchmarkGroup, Criterion, Throughput, criterion_group, criterion_main};
-use ringscrape_micro::{Logged, START_MS, kube_like, log_without_files, node_like, write_pending};
+use ringscrape_micro::{Logged, START_MS, kube_like, node_like, wal_without_files, write_pending};
 use ringscrape_wal::scrape::Scrape;
 
 const SAMPLES: usize = 1_000;
@@ -19,15 +19,15 @@ type Body = fn(usize, u64) -> String;
 
 /// Benchmarks appending `scrapes` in a cycle.
 fn append(group: &mut BenchmarkGroup<'_, WallTime>, name: &str, scrapes: &[Arc<Scrape>]) {
-    let mut log = log_without_files();
+    let mut wal = wal_without_files();
     let mut next = 0;
     group.bench_function(name, |bench| {
         bench.iter(|| {
             let scrape = scrapes[next % scrapes.len()].clone();
             next += 1;
             let now_ms = next as i64;
-            let position = log.append(black_box(scrape), now_ms);
-            write_pending(&mut log, now_ms);
+            let position = wal.append(black_box(scrape), now_ms);
+            write_pending(&mut wal, now_ms);
             position
         });
     });

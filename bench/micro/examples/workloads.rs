@@ -15,7 +15,7 @@ use ringscrape_engine::remote_write::construct::Template;
 use ringscrape_engine::remote_write::encode::{Options, TargetLabels, positions};
 use ringscrape_engine::remote_write::request::{Compression, Compressor, Form, OpenRequest};
 use ringscrape_micro::{
-    Logged, START_MS, Scraper, churned, kube_like, log_without_files, node_like, write_pending,
+    Logged, START_MS, Scraper, churned, kube_like, node_like, wal_without_files, write_pending,
 };
 use ringscrape_wal::scrape::Scrape;
 
@@ -34,7 +34,8 @@ const WORKLOADS: &[(&str, Workload)] = &[
         matching(&[kube_like(SAMPLES, 1), kube_like(SAMPLES, 99)])
     }),
     ("match_churn", || {
-        let (one, two) = (node_like(SAMPLES, 1), node_like(SAMPLES, 99));
+        let one = node_like(SAMPLES, 1);
+        let two = node_like(SAMPLES, 99);
         matching(&[churned(&one, 3), churned(&two, 11)])
     }),
     ("match_timestamps", match_timestamps),
@@ -123,11 +124,12 @@ fn logged() -> (Logged, Arc<Scrape>) {
 fn log_append() -> u32 {
     let (logged, first) = logged();
     let scrapes: Vec<_> = (0..32).map(|step| logged.later(&first, step)).collect();
-    let mut log = log_without_files();
+    let mut wal = wal_without_files();
     repeat(|run| {
-        let (now_ms, scrape) = (run as i64, &scrapes[run % scrapes.len()]);
-        log.append(black_box(scrape.clone()), now_ms);
-        write_pending(&mut log, now_ms);
+        let now_ms = run as i64;
+        let scrape = &scrapes[run % scrapes.len()];
+        wal.append(black_box(scrape.clone()), now_ms);
+        write_pending(&mut wal, now_ms);
     });
     first.values.len() as u32
 }
@@ -143,7 +145,8 @@ fn encode_and_compress() -> u32 {
     let mut compressor = Compressor::new();
     repeat(|_| {
         for (scrape, target) in scrapes.iter().zip(&targets) {
-            let (range, options) = (0..positions(scrape), Options::default());
+            let range = 0..positions(scrape);
+            let options = Options::default();
             request.encode(black_box(scrape), target, range, options, |_| {
                 Template::default()
             });
@@ -166,7 +169,7 @@ fn inflate() -> u32 {
         gunzip.reset();
         let progress = gunzip.inflate(black_box(&gzip), &mut plain);
         assert_eq!(
-            progress.map(|it| it.written),
+            progress.map(|progress| progress.written),
             Ok(body.len()),
             "BUG: the inflated body has the wrong length"
         );

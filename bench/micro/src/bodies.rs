@@ -6,7 +6,8 @@
 /// short decimals and Go `%g` numbers. Families are kept whole, so it may have a few more than
 /// `samples` lines.
 pub fn node_like(samples: usize, seed: u64) -> String {
-    let (mut values, mut body) = (Values(seed | 1), Body::default());
+    let mut values = Values(seed | 1);
+    let mut body = Body::default();
     let mut round = 0;
     while body.samples < samples {
         let cpus = (samples - body.samples).div_ceil(20).min(16);
@@ -78,11 +79,15 @@ fn node_families(body: &mut Body, values: &mut Values, round: usize, cpus: usize
 /// Generates a body like kube-state-metrics': about 220 bytes per sample, long label lists, and
 /// values that are 0, 1 or timestamps. It may have a few more than `samples` lines.
 pub fn kube_like(samples: usize, seed: u64) -> String {
-    let (mut values, mut body) = (Values(seed | 1), Body::default());
+    let mut values = Values(seed | 1);
+    let mut body = Body::default();
     let pods: Vec<String> = (0..samples.div_ceil(7)).map(pod_labels).collect();
     body.family("kube_pod_info", "gauge");
     for (index, pod) in pods.iter().enumerate() {
-        let (rack, host, net, ip) = (index % 16, index % 200, index / 250, index % 250);
+        let rack = index % 16;
+        let host = index % 200;
+        let net = index / 250;
+        let ip = index % 250;
         let labels = format!(
             "{pod},host_ip=\"10.{rack}.{host}.17\",pod_ip=\"10.128.{net}.{ip}\",\
              node=\"ip-10-{rack}-{host}-17.eu-west-1.compute.internal\",\
@@ -220,12 +225,12 @@ mod tests {
     #[test]
     fn a_seed_changes_values_only() {
         assert_eq!(node_like(1_000, 7), node_like(1_000, 7));
-        for (one, two) in [
+        for (first, second) in [
             (node_like(1_000, 1), node_like(1_000, 99)),
             (kube_like(1_000, 1), kube_like(1_000, 99)),
         ] {
-            assert_ne!(one, two);
-            assert_eq!(around(&one), around(&two));
+            assert_ne!(first, second);
+            assert_eq!(around(&first), around(&second));
         }
     }
 }

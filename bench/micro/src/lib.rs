@@ -1,4 +1,4 @@
-//! Generates the input of the micro benchmarks: exposition bodies and log records.
+//! Generates the input of the micro benchmarks: exposition bodies and WAL records.
 //!
 //! Everything is deterministic: a seed gives the same bytes everywhere.
 
@@ -12,4 +12,4 @@ mod writer;
 pub use bodies::{kube_like, node_like};
 pub use logged::Logged;
 pub use scraper::{START_MS, Scraper, churned, unknown_target};
-pub use writer::{log_without_files, write_pending};
+pub use writer::{wal_without_files, write_pending};

@@ -1,4 +1,4 @@
-//! Turns an exposition body into what the write-ahead log stores: the target, blocks of encoded
+//! Turns an exposition body into what the WAL stores: the target, blocks of encoded
 //! label sets, and values.
 
 use ringscrape_base::varint::{put_varint, varint_len};
@@ -178,7 +178,9 @@ fn add(families: &mut Vec<Family>, comment: &Comment<'_>) {
 /// Builds a `Block` by encoding the label sets as protobuf. The target's labels are left out, and
 /// the offsets at which to insert them are recorded.
 fn block(entries: &[LabelsBuilder], families: Vec<Family>) -> Block {
-    let (mut bytes, mut ends, mut holes) = (Vec::new(), Vec::new(), Vec::new());
+    let mut bytes = Vec::new();
+    let mut ends = Vec::new();
+    let mut holes = Vec::new();
     for labels in entries {
         for (name, value) in labels.iter() {
             match value {
@@ -225,12 +227,12 @@ mod tests {
 
     #[test]
     fn a_layout_takes_every_scrape_of_its_target() {
-        for (one, two) in [
+        for (first, second) in [
             (node_like(2_500, 1), node_like(2_500, 5)),
             (kube_like(500, 1), kube_like(500, 5)),
         ] {
-            let logged = Logged::new(&one);
-            let scrape = logged.scrape(&two, 15_000);
+            let logged = Logged::new(&first);
+            let scrape = logged.scrape(&second, 15_000);
             let entries: u32 = scrape.layout.runs.iter().map(|run| run.to).sum();
             assert_eq!(entries as usize, scrape.values.len());
         }

@@ -96,24 +96,24 @@ impl Frame {
     pub fn read(plain: &[u8]) -> Result<Self, Cause> {
         let (frame, rest): (Self, _) =
             postcard::take_from_bytes(plain).map_err(|_| Cause::Malformed)?;
-        (rest.is_empty() && body_is_sound(&frame.body))
+        (rest.is_empty() && is_valid_body(&frame.body))
             .then_some(frame)
             .ok_or(Cause::Malformed)
     }
 }
 
-fn body_is_sound(body: &Body) -> bool {
+fn is_valid_body(body: &Body) -> bool {
     match body {
         Body::Compare(summary, sketch) => {
-            summary_is_sound(summary) && sketch.0.len() <= SKETCH_BYTES_MAX
+            is_valid_summary(summary) && sketch.0.len() <= SKETCH_BYTES_MAX
         }
         Body::Answer(summary, delta, part) => {
-            summary_is_sound(summary) && delta_is_sound(delta) && part_is_sound(part)
+            is_valid_summary(summary) && is_valid_delta(delta) && is_valid_part(part)
         }
         Body::Counter(summary, delta, wants) => {
-            summary_is_sound(summary) && delta_is_sound(delta) && wants_is_sound(wants)
+            is_valid_summary(summary) && is_valid_delta(delta) && is_valid_wants(wants)
         }
-        Body::Done(summary, delta) => summary_is_sound(summary) && delta_is_sound(delta),
+        Body::Done(summary, delta) => is_valid_summary(summary) && is_valid_delta(delta),
         Body::Hello(speaker) | Body::Welcome(speaker) => {
             is_name(&speaker.name) && is_number(speaker.incarnation)
         }
@@ -123,18 +123,18 @@ fn body_is_sound(body: &Body) -> bool {
     }
 }
 
-fn summary_is_sound(summary: &Summary) -> bool {
+fn is_valid_summary(summary: &Summary) -> bool {
     is_name(&summary.name)
         && is_number(summary.incarnation)
         && is_address(summary.gossip_address)
-        && summary.cluster.is_none_or(cluster_is_sound)
+        && summary.cluster.is_none_or(is_valid_cluster)
         && is_time(summary.unix_ms)
         && summary
             .has_of_you
-            .is_none_or(|(life, version)| is_number(life) && is_number(version))
+            .is_none_or(|(incarnation, version)| is_number(incarnation) && is_number(version))
 }
 
-fn part_is_sound(part: &Part) -> bool {
+fn is_valid_part(part: &Part) -> bool {
     part.differs.len() <= SKETCH_BYTES_MAX
         && part.members.len() <= MEMBERS_MAX
         && part.members.is_sorted_by(|a, b| a.place < b.place)
@@ -146,42 +146,42 @@ fn part_is_sound(part: &Part) -> bool {
         && part.crashes.is_sorted()
 }
 
-fn wants_is_sound(wants: &Wants) -> bool {
+fn is_valid_wants(wants: &Wants) -> bool {
     wants.members.len() <= MEMBERS_MAX
         && wants.members.is_sorted()
         && wants.crashes.len() <= CRASHES_MAX
         && wants.crashes.is_sorted()
 }
 
-fn cluster_is_sound(cluster: Cluster) -> bool {
-    founder_is_sound(cluster.founder) && cluster.size_class < u8::BITS as u8 * 4
+fn is_valid_cluster(cluster: Cluster) -> bool {
+    is_valid_founder(cluster.founder) && cluster.size_class < u8::BITS as u8 * 4
 }
 
-fn delta_is_sound(delta: &Delta) -> bool {
-    delta.cluster.is_none_or(cluster_is_sound)
+fn is_valid_delta(delta: &Delta) -> bool {
+    delta.cluster.is_none_or(is_valid_cluster)
         && delta.members.len() <= MEMBERS_MAX
         && delta.crashes.len() <= CRASHES_MAX
-        && delta.members.iter().all(|member| member_is_sound(member))
-        && delta.crashes.iter().all(|crash| crash_is_sound(crash))
+        && delta.members.iter().all(|member| is_valid_member(member))
+        && delta.crashes.iter().all(|crash| is_valid_crash(crash))
 }
 
-fn member_is_sound(member: &Member) -> bool {
+fn is_valid_member(member: &Member) -> bool {
     is_name(&member.name)
         && is_number(member.incarnation)
         && is_number(member.version)
-        && founder_is_sound(member.founder)
+        && is_valid_founder(member.founder)
         && is_address(member.gossip_address)
         && member.http_address.len() <= TEXT_BYTES_MAX
         && member.zone.len() <= NAME_BYTES_MAX
         && member.software.len() <= NAME_BYTES_MAX
-        && stage_is_sound(&member.now)
+        && is_valid_stage(&member.now)
         && member
             .next
             .as_ref()
-            .is_none_or(|next| stage_is_sound(&next.stage) && is_time(next.proposed_ms))
+            .is_none_or(|next| is_valid_stage(&next.stage) && is_time(next.proposed_ms))
 }
 
-fn stage_is_sound(stage: &Stage) -> bool {
+fn is_valid_stage(stage: &Stage) -> bool {
     is_time(stage.from_ms)
         && stage.weight <= WEIGHT_MAX
         && stage.jobs.len() <= JOBS_MAX
@@ -191,7 +191,7 @@ fn stage_is_sound(stage: &Stage) -> bool {
         && stage.heavy.is_sorted_by(|a, b| a.key <= b.key)
 }
 
-fn crash_is_sound(crash: &Crash) -> bool {
+fn is_valid_crash(crash: &Crash) -> bool {
     is_name(&crash.name)
         && is_name(&crash.by)
         && is_name(&crash.side.lowest)
@@ -201,7 +201,7 @@ fn crash_is_sound(crash: &Crash) -> bool {
         && is_time(crash.made_ms)
 }
 
-fn founder_is_sound(founder: Founder) -> bool {
+fn is_valid_founder(founder: Founder) -> bool {
     is_time(founder.founded_ms)
 }
 

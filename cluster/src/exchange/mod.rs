@@ -8,11 +8,11 @@
 //!           Counter(what you lack, what I want) ->    <- Done(what you wanted)
 //! ```
 //!
-//! or one node sends the other a handover or a question:
+//! or one node sends the other a handover or a request:
 //!
 //! ```text
 //! asker     Hello ->            <- Welcome                              answerer
-//!           Handover | Question ->      <- Taken | Reply | Refused
+//!           Handover | Request ->      <- Taken | Reply | Refused
 //! ```
 //!
 //! To prevent replays, each side contributes a random number in the first two frames, and every
@@ -38,17 +38,17 @@ use std::sync::Arc;
 /// stream, and the answerer is the other.
 #[derive(Debug)]
 pub struct Stream {
-    step: Step,
+    step: StreamStep,
     /// The random numbers that the opening node (`asker`) and the accepting node (`answerer`) chose
     /// to prevent replays; 0 if not known yet.
-    asker: u64,
-    answerer: u64,
+    opener_number: u64,
+    acceptor_number: u64,
     /// When the last frame was sent, in monotonic ms.
     sent_ms: u64,
     /// When the first frame was sent, in monotonic ms.
     opened_ms: Option<u64>,
-    /// The member with which tables are to be compared, unless the address is a join address.
-    meant: Option<Arc<str>>,
+    /// The member that this table exchange is meant to reach; `None` for a join address.
+    expected_peer: Option<Arc<str>>,
 }
 
 /// Why a node opens a stream.
@@ -64,12 +64,12 @@ pub enum Purpose {
 
 /// The frame or event that this side of a stream is waiting for.
 #[derive(Debug)]
-enum Step {
+enum StreamStep {
     /// The accepting node waits for the first frame.
     First,
     /// The opening node has sent the hashes of its membership table and waits for the peer's
     /// `Answer` frame.
-    Answer,
+    Response,
     /// The accepting node waits for the `Counter` frame, with the table entries that it lacks.
     Counter,
     /// The opening node waits for the final `Done` frame.
@@ -80,11 +80,11 @@ enum Step {
     /// The accepting node waits for the target handover or the request.
     Request(Speaker),
     /// The accepting node waits for its own scrape engine to reply to the handover or request.
-    Verdict,
+    EngineReply,
     /// The opening node waits for the peer's reply to the handover or request.
     Reply,
     /// The stream has ended.
-    Over,
+    Ended,
 }
 
 /// The result of processing a frame.
@@ -168,50 +168,51 @@ pub(crate) struct Conversation<'a> {
     pub(crate) random: u64,
     pub(crate) now: Now,
     /// The peer, if the frame being processed proved that it is alive.
-    pub(crate) heard: Option<Peer>,
+    pub(crate) live_peer: Option<Peer>,
     /// The members whose membership table entries arrived in this frame.
     pub(crate) members: Vec<Peer>,
     /// Whether processing this frame transferred any membership table entries.
-    pub(crate) is_news: bool,
+    pub(crate) has_new_entries: bool,
 }
 
 impl Stream {
     /// Creates the accepting side of a stream, which waits for the first frame.
     pub fn answering() -> Self {
         Self {
-            step: Step::First,
-            asker: 0,
-            answerer: 0,
+            step: StreamStep::First,
+            opener_number: 0,
+            acceptor_number: 0,
             sent_ms: 0,
             opened_ms: None,
-            meant: None,
+            expected_peer: None,
         }
     }
 
-    /// Takes the name that `Outbox::exchanges` gives. If that member's address has passed to a node
-    /// of another cluster, the exchange then fails instead of merging the clusters.
+    /// Sets the member that this exchange is meant to reach, from its name in `Outbox::exchanges`.
+    /// If that member's address has passed to a node of another cluster, the exchange then fails
+    /// instead of merging the clusters.
     #[doc(hidden)]
-    pub fn set_meant(&mut self, name: &str) {
-        self.meant = (!name.is_empty()).then(|| name.into());
+    pub fn set_expected_peer(&mut self, name: &str) {
+        self.expected_peer = (!name.is_empty()).then(|| name.into());
     }
 
     /// The random numbers that the opening and the accepting node chose to prevent replays; 0 if
     /// not known yet.
     pub(crate) fn numbers(&self) -> (u64, u64) {
-        (self.asker, self.answerer)
+        (self.opener_number, self.acceptor_number)
     }
 
     /// Whether the peer sends its next frame only after its scrape engine has handled the handover
     /// or request.
     pub fn awaits_program(&self) -> bool {
-        matches!(self.step, Step::Reply)
+        matches!(self.step, StreamStep::Reply)
     }
 
     /// The size limit of the next frame, excluding its length prefix.
     pub fn frame_bytes_max(&self) -> usize {
         match self.step {
-            Step::First => FIRST_FRAME_BYTES_MAX,
-            Step::Request(_) => HANDOVER_FRAME_BYTES_MAX,
+            StreamStep::First => FIRST_FRAME_BYTES_MAX,
+            StreamStep::Request(_) => HANDOVER_FRAME_BYTES_MAX,
             _ => FRAME_BYTES_MAX,
         }
     }
@@ -219,21 +220,26 @@ impl Stream {
 
 impl Conversation<'_> {
     /// Opens a stream. Returns this node's state for the stream and the first frame to send.
-    pub(crate) fn ask(&mut self, purpose: Purpose) -> (Stream, Vec<u8>) {
+    pub(crate) fn open_stream(&mut self, purpose: Purpose) -> (Stream, Vec<u8>) {
         let mut stream = Stream::answering();
-        stream.asker = self.random;
+        stream.opener_number = self.random;
         let hello = || Body::Hello(self.me());
         let (step, body) = match purpose {
             Purpose::Exchange => {
                 let summary = self.state.summary(None, self.now);
-                (Step::Answer, Body::Compare(summary, self.state.sketch()))
+                (
+                    StreamStep::Response,
+                    Body::Compare(summary, self.state.sketch()),
+                )
             }
-            Purpose::Handover(to, bytes) => {
-                (Step::Welcome(to, Box::new(Body::Handover(bytes))), hello())
-            }
-            Purpose::Question(to, bytes) => {
-                (Step::Welcome(to, Box::new(Body::Question(bytes))), hello())
-            }
+            Purpose::Handover(to, bytes) => (
+                StreamStep::Welcome(to, Box::new(Body::Handover(bytes))),
+                hello(),
+            ),
+            Purpose::Question(to, bytes) => (
+                StreamStep::Welcome(to, Box::new(Body::Question(bytes))),
+                hello(),
+            ),
         };
         stream.step = step;
         let frame = self.frame(&mut stream, body);
@@ -241,7 +247,7 @@ impl Conversation<'_> {
     }
 
     /// Processes a received frame.
-    pub(crate) fn take(&mut self, stream: &mut Stream, bytes: &[u8]) -> Taken {
+    pub(crate) fn handle_frame(&mut self, stream: &mut Stream, bytes: &[u8]) -> Taken {
         if let Some(cause) = read_refusal(bytes) {
             return failed(stream, None, Failure::RefusedByPeer(cause));
         }
@@ -253,111 +259,120 @@ impl Conversation<'_> {
                 // protocols gets no reply.
                 let is_ringscrape =
                     matches!(cause, Cause::Version | Cause::ClusterName | Cause::Key);
-                let answer = is_ringscrape.then(|| refusal(cause));
-                return failed(stream, answer, Failure::Unreadable(cause));
+                let response = is_ringscrape.then(|| refusal(cause));
+                return failed(stream, response, Failure::Unreadable(cause));
             }
         };
-        let is_first = matches!(stream.step, Step::First);
+        let is_first = matches!(stream.step, StreamStep::First);
         if is_first && frame.answerer == 0 && frame.asker != 0 {
-            stream.asker = frame.asker;
-            stream.answerer = self.random;
-        } else if matches!(stream.step, Step::Answer | Step::Welcome(..)) && frame.answerer != 0 {
-            stream.answerer = frame.answerer;
+            stream.opener_number = frame.asker;
+            stream.acceptor_number = self.random;
+        } else if matches!(stream.step, StreamStep::Response | StreamStep::Welcome(..))
+            && frame.answerer != 0
+        {
+            stream.acceptor_number = frame.answerer;
         }
-        if stream.asker == 0 || frame.asker != stream.asker {
+        if stream.opener_number == 0 || frame.asker != stream.opener_number {
             return failed(stream, None, Failure::OutOfTurn);
         }
-        if !is_first && frame.answerer != stream.answerer {
+        if !is_first && frame.answerer != stream.acceptor_number {
             return failed(stream, None, Failure::OutOfTurn);
         }
-        self.take_body(stream, frame.body)
+        self.handle_body(stream, frame.body)
     }
 
-    fn take_body(&mut self, stream: &mut Stream, body: Body) -> Taken {
-        let step = core::mem::replace(&mut stream.step, Step::Over);
+    fn handle_body(&mut self, stream: &mut Stream, body: Body) -> Taken {
+        let step = core::mem::replace(&mut stream.step, StreamStep::Ended);
         let round_trip_ms = self.now.monotonic_ms.saturating_sub(stream.sent_ms);
         match (step, body) {
-            (Step::First, Body::Compare(theirs, sketch)) => {
+            (StreamStep::First, Body::Compare(theirs, sketch)) => {
                 let (delta, part) = self.state.answer(&theirs, &sketch);
-                self.is_news |= !delta.is_nothing();
+                self.has_new_entries |= !delta.is_nothing();
                 let own = self.state.summary(Some(&theirs.name), self.now);
-                self.send(stream, Body::Answer(own, delta, part), Step::Counter)
+                self.send(stream, Body::Answer(own, delta, part), StreamStep::Counter)
             }
-            (Step::Answer, Body::Answer(theirs, ..))
-            | (Step::Counter, Body::Counter(theirs, ..))
+            (StreamStep::Response, Body::Answer(theirs, ..))
+            | (StreamStep::Counter, Body::Counter(theirs, ..))
                 if self.is_own(&theirs.name, theirs.incarnation) =>
             {
                 failed(stream, None, Failure::Own)
             }
-            (Step::Answer, Body::Answer(theirs, delta, part)) => {
-                if self.state.is_stranger(&theirs, stream.meant.as_deref()) {
+            (StreamStep::Response, Body::Answer(theirs, delta, part)) => {
+                if self
+                    .state
+                    .is_unrelated_node(&theirs, stream.expected_peer.as_deref())
+                {
                     return failed(stream, None, Failure::Another(theirs.name));
                 }
                 self.merge(delta);
-                self.heard(&theirs, round_trip_ms);
+                self.live_peer(&theirs, round_trip_ms);
                 let (delta, wants) = self.state.counter(&theirs, &part);
                 if wants.is_nothing() {
                     self.state.answered(round_trip_ms, self.now);
                 }
-                self.is_news |= !delta.is_nothing();
+                self.has_new_entries |= !delta.is_nothing();
                 let own = self.state.summary(Some(&theirs.name), self.now);
-                self.send(stream, Body::Counter(own, delta, wants), Step::Done)
+                self.send(stream, Body::Counter(own, delta, wants), StreamStep::Done)
             }
-            (Step::Counter, Body::Counter(theirs, delta, wants)) => {
+            (StreamStep::Counter, Body::Counter(theirs, delta, wants)) => {
                 self.merge(delta);
-                self.heard(&theirs, round_trip_ms);
-                // The peer's first frame may have waited out a pause of this process. The peer has
-                // then sent only what differed before the pause.
+                self.live_peer(&theirs, round_trip_ms);
+                // This process may have been paused while the peer's first frame waited. The peer
+                // has then sent only what differed before the pause, so this node is up to date
+                // only if the digests match.
                 if theirs.digest == self.state.digest() {
                     self.state.answered(round_trip_ms, self.now);
                 }
                 let delta = self.state.requested(&theirs, &wants);
-                self.is_news |= !delta.is_nothing();
+                self.has_new_entries |= !delta.is_nothing();
                 let own = self.state.summary(Some(&theirs.name), self.now);
                 let send = Some(self.frame(stream, Body::Done(own, delta)));
                 let then = Then::Over(None);
                 Taken { send, then }
             }
-            (Step::Done, Body::Done(theirs, delta)) => {
+            (StreamStep::Done, Body::Done(theirs, delta)) => {
                 self.merge(delta);
-                self.heard(&theirs, round_trip_ms);
-                // The tables were compared when the stream began, which may be before a pause.
+                self.live_peer(&theirs, round_trip_ms);
+                // The tables were compared when the stream began, which may have been before a
+                // pause, so count the response from that time.
                 let opened_ms = stream.opened_ms.unwrap_or_default();
                 let age_ms = self.now.monotonic_ms.saturating_sub(opened_ms);
                 self.state.answered(age_ms, self.now);
                 then(Then::Over(None))
             }
-            (Step::First, Body::Hello(speaker)) => {
+            (StreamStep::First, Body::Hello(speaker)) => {
                 if self.is_own(&speaker.name, speaker.incarnation) {
                     return failed(stream, None, Failure::Own);
                 }
                 let welcome = Body::Welcome(self.me());
                 // The opening node's name is trusted only once its next frame has echoed this
                 // node's random number.
-                self.send(stream, welcome, Step::Request(speaker))
+                self.send(stream, welcome, StreamStep::Request(speaker))
             }
-            (Step::Welcome(to, request), Body::Welcome(speaker)) => {
+            (StreamStep::Welcome(to, request), Body::Welcome(speaker)) => {
                 if to != speaker.name {
                     return failed(stream, None, Failure::Another(speaker.name));
                 }
                 self.contact(&speaker);
-                self.send(stream, *request, Step::Reply)
+                self.send(stream, *request, StreamStep::Reply)
             }
-            (Step::Request(speaker), Body::Handover(bytes)) => {
+            (StreamStep::Request(speaker), Body::Handover(bytes)) => {
                 self.contact(&speaker);
-                stream.step = Step::Verdict;
+                stream.step = StreamStep::EngineReply;
                 let from = speaker.name;
                 then(Then::Handover { from, bytes })
             }
-            (Step::Request(speaker), Body::Question(bytes)) => {
+            (StreamStep::Request(speaker), Body::Question(bytes)) => {
                 self.contact(&speaker);
-                stream.step = Step::Verdict;
+                stream.step = StreamStep::EngineReply;
                 let from = speaker.name;
                 then(Then::Question { from, bytes })
             }
-            (Step::Reply, Body::Taken) => then(Then::Over(None)),
-            (Step::Reply, Body::Reply(bytes)) => then(Then::Over(Some(bytes))),
-            (Step::Reply, Body::Refused(reason)) => failed(stream, None, Failure::Refused(reason)),
+            (StreamStep::Reply, Body::Taken) => then(Then::Over(None)),
+            (StreamStep::Reply, Body::Reply(bytes)) => then(Then::Over(Some(bytes))),
+            (StreamStep::Reply, Body::Refused(reason)) => {
+                failed(stream, None, Failure::Refused(reason))
+            }
             _ => failed(stream, None, Failure::OutOfTurn),
         }
     }
@@ -371,14 +386,14 @@ impl Conversation<'_> {
     ) -> Vec<u8> {
         let body = match verdict {
             Ok(None) => Body::Taken,
-            Ok(Some(answer)) if answer.len() <= ANSWER_BYTES_MAX => Body::Reply(answer),
-            Ok(Some(_)) => Body::Refused("the answer is too long".to_owned()),
+            Ok(Some(response)) if response.len() <= ANSWER_BYTES_MAX => Body::Reply(response),
+            Ok(Some(_)) => Body::Refused("the response is too long".to_owned()),
             Err(mut reason) => {
                 reason.truncate(reason.floor_char_boundary(TEXT_BYTES_MAX));
                 Body::Refused(reason)
             }
         };
-        stream.step = Step::Over;
+        stream.step = StreamStep::Ended;
         self.frame(stream, body)
     }
 
@@ -399,13 +414,13 @@ impl Conversation<'_> {
             incarnation: member.incarnation,
             gossip_address: Some(member.gossip_address),
         };
-        self.is_news |= !delta.is_nothing();
+        self.has_new_entries |= !delta.is_nothing();
         self.members.extend(delta.members.iter().map(peer));
         self.state.merge(delta, self.now);
     }
 
-    fn heard(&mut self, theirs: &Summary, round_trip_ms: u64) {
-        self.heard = Some(Peer {
+    fn live_peer(&mut self, theirs: &Summary, round_trip_ms: u64) {
+        self.live_peer = Some(Peer {
             name: theirs.name.clone(),
             incarnation: theirs.incarnation,
             gossip_address: Some(theirs.gossip_address),
@@ -414,15 +429,16 @@ impl Conversation<'_> {
     }
 
     fn contact(&mut self, speaker: &Speaker) {
-        let (name, incarnation) = (&speaker.name, speaker.incarnation);
-        self.heard = Some(Peer {
+        let name = &speaker.name;
+        let incarnation = speaker.incarnation;
+        self.live_peer = Some(Peer {
             name: name.clone(),
             incarnation,
             gossip_address: None,
         });
     }
 
-    fn send(&mut self, stream: &mut Stream, body: Body, step: Step) -> Taken {
+    fn send(&mut self, stream: &mut Stream, body: Body, step: StreamStep) -> Taken {
         stream.step = step;
         let send = Some(self.frame(stream, body));
         let then = Then::Wait;
@@ -433,8 +449,8 @@ impl Conversation<'_> {
         stream.sent_ms = self.now.monotonic_ms;
         stream.opened_ms.get_or_insert(stream.sent_ms);
         let frame = Frame {
-            asker: stream.asker,
-            answerer: stream.answerer,
+            asker: stream.opener_number,
+            answerer: stream.acceptor_number,
             body,
         };
         seal(self.keys, Kind::Frame, &self.nonce, &frame.write())
@@ -446,7 +462,7 @@ fn then(then: Then) -> Taken {
 }
 
 fn failed(stream: &mut Stream, send: Option<Vec<u8>>, failure: Failure) -> Taken {
-    stream.step = Step::Over;
+    stream.step = StreamStep::Ended;
     let then = Then::Failed(failure);
     Taken { send, then }
 }

@@ -44,15 +44,15 @@ fn handover(bytes: &[u8]) -> Purpose {
     Purpose::Handover("b".into(), bytes.to_vec())
 }
 
-fn question(to: &str, bytes: &[u8]) -> Purpose {
+fn request(to: &str, bytes: &[u8]) -> Purpose {
     Purpose::Question(to.into(), bytes.to_vec())
 }
 
 /// Runs a stream to its end. Returns its frames, and the outcomes for the node that opened it
 /// (`asker`) and the node that accepted it (`answerer`).
-fn talk(asker: &mut Node, answerer: &mut Node, purpose: Purpose) -> (Vec<Vec<u8>>, Then, Then) {
-    let (mut asking, first) = asker.ask(purpose, NOW);
-    let mut answering = Stream::answering();
+fn talk(requester: &mut Node, answerer: &mut Node, purpose: Purpose) -> (Vec<Vec<u8>>, Then, Then) {
+    let (mut asking, first) = requester.ask(purpose, NOW);
+    let mut responding = Stream::answering();
     let mut frames = vec![first];
     let mut out = Outbox::default();
     let mut thens = [Then::Wait, Then::Wait];
@@ -60,8 +60,8 @@ fn talk(asker: &mut Node, answerer: &mut Node, purpose: Purpose) -> (Vec<Vec<u8>
         let is_answerer = frames.len() % 2 == 1;
         let frame = &frames[frames.len() - 1];
         let taken = match is_answerer {
-            true => answerer.take(&mut answering, frame, NOW, &mut out),
-            false => asker.take(&mut asking, frame, NOW, &mut out),
+            true => answerer.take(&mut responding, frame, NOW, &mut out),
+            false => requester.take(&mut asking, frame, NOW, &mut out),
         };
         let mut send = taken.send;
         let verdict = match &taken.then {
@@ -71,7 +71,7 @@ fn talk(asker: &mut Node, answerer: &mut Node, purpose: Purpose) -> (Vec<Vec<u8>
             _ => None,
         };
         if let Some(verdict) = verdict {
-            send = Some(answerer.verdict(&mut answering, verdict, NOW));
+            send = Some(answerer.verdict(&mut responding, verdict, NOW));
         }
         thens[usize::from(is_answerer)] = taken.then;
         match send {
@@ -79,16 +79,17 @@ fn talk(asker: &mut Node, answerer: &mut Node, purpose: Purpose) -> (Vec<Vec<u8>
             None => break,
         }
     }
-    let [asker, answerer] = thens;
-    (frames, asker, answerer)
+    let [requester, answerer] = thens;
+    (frames, requester, answerer)
 }
 
 #[test]
 fn four_frames_each() {
-    let (mut a, mut b) = (node("a"), node("b"));
-    let (frames, asker, answerer) = talk(&mut a, &mut b, Purpose::Exchange);
+    let mut a = node("a");
+    let mut b = node("b");
+    let (frames, requester, answerer) = talk(&mut a, &mut b, Purpose::Exchange);
     assert_eq!(
-        (frames.len(), asker, answerer),
+        (frames.len(), requester, answerer),
         (4, Then::Over(None), Then::Over(None))
     );
     assert_eq!(
@@ -101,16 +102,16 @@ fn four_frames_each() {
     );
 
     let bytes = vec![7; 1_000_000];
-    let (frames, asker, answerer) = talk(&mut a, &mut b, handover(&bytes));
-    assert_eq!((frames.len(), asker), (4, Then::Over(None)));
+    let (frames, requester, answerer) = talk(&mut a, &mut b, handover(&bytes));
+    assert_eq!((frames.len(), requester), (4, Then::Over(None)));
     let from = Arc::from("a");
     assert_eq!(answerer, Then::Handover { from, bytes });
 
-    let (_, asker, _) = talk(&mut a, &mut b, handover(b"no"));
-    assert_eq!(asker, Then::Failed(Failure::Refused("busy".to_owned())));
+    let (_, requester, _) = talk(&mut a, &mut b, handover(b"no"));
+    assert_eq!(requester, Then::Failed(Failure::Refused("busy".to_owned())));
 
-    let (_, asker, _) = talk(&mut a, &mut b, question("b", b"who"));
-    assert_eq!(asker, Then::Over(Some(b"who!".to_vec())));
+    let (_, requester, _) = talk(&mut a, &mut b, request("b", b"who"));
+    assert_eq!(requester, Then::Over(Some(b"who!".to_vec())));
 }
 
 /// An address may have passed to another node, which must not receive requests meant for the
@@ -119,10 +120,10 @@ fn four_frames_each() {
 fn no_request_is_sent_to_a_node_with_another_name() {
     for purpose in [
         Purpose::Handover("c".into(), b"targets".to_vec()),
-        question("c", b"who"),
+        request("c", b"who"),
     ] {
-        let (frames, asker, answerer) = talk(&mut node("a"), &mut node("b"), purpose);
-        assert_eq!(asker, Then::Failed(Failure::Another("b".into())));
+        let (frames, requester, answerer) = talk(&mut node("a"), &mut node("b"), purpose);
+        assert_eq!(requester, Then::Failed(Failure::Another("b".into())));
         assert_eq!((frames.len(), answerer), (2, Then::Wait));
     }
 }
@@ -135,9 +136,9 @@ fn peers_of_other_clusters_get_the_cause_of_refusal() {
         (node_with("b", "test", &[]), Cause::Key),
     ];
     for (mut stranger, cause) in cases {
-        let (frames, asker, answerer) = talk(&mut stranger, &mut node("a"), Purpose::Exchange);
+        let (frames, requester, answerer) = talk(&mut stranger, &mut node("a"), Purpose::Exchange);
         assert_eq!(frames.len(), 2);
-        assert_eq!(asker, Then::Failed(Failure::RefusedByPeer(cause)));
+        assert_eq!(requester, Then::Failed(Failure::RefusedByPeer(cause)));
         assert_eq!(answerer, Then::Failed(Failure::Unreadable(cause)));
     }
     let (_, mut first) = node("b").ask(Purpose::Exchange, NOW);
@@ -156,16 +157,17 @@ fn peers_of_other_clusters_get_the_cause_of_refusal() {
 
 #[test]
 fn a_node_does_not_talk_to_itself() {
-    let (_, asker, _) = talk(&mut node("a"), &mut node("a"), Purpose::Exchange);
-    assert_eq!(asker, Then::Failed(Failure::Own));
-    let (_, _, answerer) = talk(&mut node("a"), &mut node("a"), question("a", &[1]));
+    let (_, requester, _) = talk(&mut node("a"), &mut node("a"), Purpose::Exchange);
+    assert_eq!(requester, Then::Failed(Failure::Own));
+    let (_, _, answerer) = talk(&mut node("a"), &mut node("a"), request("a", &[1]));
     assert_eq!(answerer, Then::Failed(Failure::Own));
 }
 
 #[test]
 fn replayed_frames_are_refused() {
     for purpose in [Purpose::Exchange, handover(b"targets")] {
-        let (mut a, mut b) = (node("a"), node("b"));
+        let mut a = node("a");
+        let mut b = node("b");
         let (frames, ..) = talk(&mut a, &mut b, purpose.clone());
         let mut out = Outbox::default();
 
@@ -195,7 +197,8 @@ fn replayed_frames_are_refused() {
 
 #[test]
 fn frames_out_of_turn_end_the_stream() {
-    let (mut a, mut b) = (node("a"), node("b"));
+    let mut a = node("a");
+    let mut b = node("b");
     let (frames, ..) = talk(&mut a, &mut b, Purpose::Exchange);
     let mut out = Outbox::default();
     for frame in &frames[1..] {
@@ -293,7 +296,7 @@ fn part() -> Part {
     }
 }
 
-fn answer(members: Vec<Member>, crashes: Vec<Crash>, summary: Summary, part: Part) -> Vec<u8> {
+fn respond(members: Vec<Member>, crashes: Vec<Crash>, summary: Summary, part: Part) -> Vec<u8> {
     let delta = Delta {
         cluster: summary.cluster,
         members: members.into_iter().map(Arc::new).collect(),
@@ -310,7 +313,7 @@ fn answer(members: Vec<Member>, crashes: Vec<Crash>, summary: Summary, part: Par
 /// Each case sets one field to a value that no correct node sends.
 #[test]
 fn what_is_out_of_bounds_is_refused() {
-    let plain = answer(vec![member()], vec![crash()], summary(), part());
+    let plain = respond(vec![member()], vec![crash()], summary(), part());
     assert!(Frame::read(&plain).is_ok());
 
     let members: [fn(&mut Member); 13] = [
@@ -331,7 +334,7 @@ fn what_is_out_of_bounds_is_refused() {
     for (index, change) in members.into_iter().enumerate() {
         let mut member = member();
         change(&mut member);
-        let read = Frame::read(&answer(vec![member], vec![crash()], summary(), part()));
+        let read = Frame::read(&respond(vec![member], vec![crash()], summary(), part()));
         assert_eq!(read, Err(Cause::Malformed), "member {index}");
     }
     let crashes: [fn(&mut Crash); 5] = [
@@ -344,7 +347,7 @@ fn what_is_out_of_bounds_is_refused() {
     for (index, change) in crashes.into_iter().enumerate() {
         let mut crash = crash();
         change(&mut crash);
-        let read = Frame::read(&answer(vec![member()], vec![crash], summary(), part()));
+        let read = Frame::read(&respond(vec![member()], vec![crash], summary(), part()));
         assert_eq!(read, Err(Cause::Malformed), "crash {index}");
     }
     let summaries: [fn(&mut Summary); 4] = [
@@ -356,7 +359,7 @@ fn what_is_out_of_bounds_is_refused() {
     for (index, change) in summaries.into_iter().enumerate() {
         let mut summary = summary();
         change(&mut summary);
-        let read = Frame::read(&answer(vec![member()], vec![crash()], summary, part()));
+        let read = Frame::read(&respond(vec![member()], vec![crash()], summary, part()));
         assert_eq!(read, Err(Cause::Malformed), "summary {index}");
     }
     let parts: [fn(&mut Part); 5] = [
@@ -369,7 +372,7 @@ fn what_is_out_of_bounds_is_refused() {
     for (index, change) in parts.into_iter().enumerate() {
         let mut part = part();
         change(&mut part);
-        let read = Frame::read(&answer(vec![member()], vec![crash()], summary(), part));
+        let read = Frame::read(&respond(vec![member()], vec![crash()], summary(), part));
         assert_eq!(read, Err(Cause::Malformed), "part {index}");
     }
     let longer = [&plain[..], &[0]].concat();
@@ -384,7 +387,7 @@ proptest! {
         cut in any::<prop::sample::Index>(),
         random in prop::collection::vec(any::<u8>(), 0..200),
     ) {
-        let mut plain = answer(vec![member()], vec![crash()], summary(), part());
+        let mut plain = respond(vec![member()], vec![crash()], summary(), part());
         let at = at.index(plain.len());
         plain[at] = byte;
         let cut = cut.index(plain.len());

@@ -1,36 +1,42 @@
-//! Tells targets that fail on every node from those that only this node cannot reach.
+//! Distinguishes *dead* targets, which fail on every node, from targets that only this node cannot
+//! reach.
 //!
-//! Nodes have different targets, so their counts cannot tell the two apart. A node that has given
-//! up its targets therefore asks their new owners about some of them.
+//! Nodes have different targets, so comparing their numbers of failures does not show which case
+//! applies. A node that has given up its targets therefore asks their new owners about a sample of
+//! them.
 
 use super::judge::are_most_down;
 use std::collections::{BTreeMap, BTreeSet};
 
 /// The most targets that the peers are asked about.
 const SAMPLE_MAX: usize = 64;
-/// The dead targets are forgotten after this time. They may have recovered for all nodes but this
-/// one, which only giving them up again can show.
-const KEPT_MS: u64 = 600_000;
+/// The set of dead targets is cleared after this time. They may have become reachable for every
+/// node but this one, which shows only when this node gives them up again.
+const RETENTION_MS: u64 = 600_000;
 
-/// The key of a target, and whether its last scrape succeeded; `None` before its first.
+/// The key of a target, and whether its last scrape succeeded (`None` if it has not been scraped
+/// yet).
 pub type TargetHealth = (u64, Option<bool>);
 
 /// What this node knows of targets whose failure is not its fault.
 #[derive(Debug, Default)]
 pub(super) struct DeadTargets {
-    /// The node's targets when it last had its share. Those that were up are included, because
-    /// their next scrape may be the first since they died.
-    share: Vec<u64>,
-    /// Some of those that were down, and whether a peer has reached them since.
+    /// This node's targets when it last owned any. Targets that were up are included, because they
+    /// may have died since their last scrape.
+    last_owned: Vec<u64>,
+    /// A sample of this node's targets that were down, each with whether a peer has reached it
+    /// since.
     sample: BTreeMap<u64, Option<bool>>,
-    /// The targets that were given up in vain, and have not answered here since.
+    /// The targets that this node gave up without benefit, because they failed on the peers too,
+    /// and that have not responded to this node since.
     dead: BTreeSet<u64>,
-    /// The node's targets that have answered while there were dead ones.
-    answered: BTreeSet<u64>,
-    /// When the peers confirmed that they are dead.
+    /// This node's targets that have responded at some time while `dead` was not empty.
+    responded: BTreeSet<u64>,
+    /// When the peers confirmed that the targets in `dead` fail for them too.
     confirmed_ms: u64,
-    /// Whether too few targets are down for a fault, if the dead ones are left out.
-    pub(super) are_to_blame: bool,
+    /// Whether the dead targets explain this node's failed scrapes: without them, too few targets
+    /// are down to suspect the node.
+    pub(super) is_cause_of_failures: bool,
 }
 
 impl DeadTargets {
@@ -42,39 +48,45 @@ impl DeadTargets {
         self.sample.keys().copied().collect()
     }
 
-    /// Takes the health of all targets of a node that has its share.
-    pub(super) fn note_own(&mut self, targets: &[TargetHealth], now_ms: u64) {
-        if now_ms - self.confirmed_ms >= KEPT_MS {
+    /// Records the health of all targets of this node. Call it only while the node has not given
+    /// them up.
+    pub(super) fn record_local_health(&mut self, targets: &[TargetHealth], now_ms: u64) {
+        if now_ms - self.confirmed_ms >= RETENTION_MS {
             self.dead.clear();
         }
-        let answered = std::mem::take(&mut self.answered);
-        let (mut up, mut dead, mut down, mut new) = (0, 0, Vec::new(), Vec::new());
+        let responded = std::mem::take(&mut self.responded);
+        let mut up = 0;
+        let mut dead = 0;
+        let mut down = Vec::new();
+        let mut new = Vec::new();
         for &(key, is_up) in targets {
             match is_up {
                 Some(true) => {
                     up += 1;
                     self.dead.remove(&key);
                 }
-                Some(false) if answered.contains(&key) => down.push(key),
+                Some(false) if responded.contains(&key) => down.push(key),
                 Some(false) if !self.dead.contains(&key) => new.push(key),
                 _ => dead += usize::from(self.dead.contains(&key)),
             }
-            if !self.is_empty() && (is_up == Some(true) || answered.contains(&key)) {
-                self.answered.insert(key);
+            if !self.is_empty() && (is_up == Some(true) || responded.contains(&key)) {
+                self.responded.insert(key);
             }
         }
-        // A few new targets that never answer, among many dead ones, probably share their fate.
+        // If a few new targets have never responded and many others are dead, the new targets are
+        // probably dead too.
         if new.len() > dead {
             down.append(&mut new);
         }
-        self.are_to_blame = !self.is_empty() && !are_most_down(up, down.len() as u64);
-        self.share = targets.iter().map(|(key, _)| *key).collect();
+        self.is_cause_of_failures = !self.is_empty() && !are_most_down(up, down.len() as u64);
+        self.last_owned = targets.iter().map(|(key, _)| *key).collect();
         let step = down.len().div_ceil(SAMPLE_MAX).max(1);
         self.sample = down.iter().step_by(step).map(|key| (*key, None)).collect();
     }
 
-    /// Takes what some peers say of the sample. Returns whether giving it up was in vain.
-    pub(super) fn note_elsewhere(&mut self, targets: &[TargetHealth], now_ms: u64) -> bool {
+    /// Records the health of the sampled targets on the peers that now own them. Returns whether
+    /// they mostly fail there too, so that giving them up did not help.
+    pub(super) fn record_peer_health(&mut self, targets: &[TargetHealth], now_ms: u64) -> bool {
         for (key, is_up) in targets {
             if let Some(known) = self.sample.get_mut(key) {
                 // One success shows that the move has helped, whatever happens later.
@@ -84,16 +96,17 @@ impl DeadTargets {
         let count = |is_up| {
             self.sample
                 .values()
-                .filter(|one| **one == Some(is_up))
+                .filter(|health| **health == Some(is_up))
                 .count()
         };
-        let (up, down) = (count(true), count(false));
+        let up = count(true);
+        let down = count(false);
         let is_in_vain = 2 * down > self.sample.len() && down >= 4 * up;
         if is_in_vain {
             *self = Self {
-                dead: self.share.iter().copied().collect(),
+                dead: self.last_owned.iter().copied().collect(),
                 confirmed_ms: now_ms,
-                are_to_blame: true,
+                is_cause_of_failures: true,
                 ..Self::default()
             };
         }
@@ -112,7 +125,8 @@ mod tests {
         here: impl Fn(u64, u64) -> Option<bool>,
         elsewhere: impl Fn(u64, u64) -> Option<bool>,
     ) -> Vec<u64> {
-        let (mut checks, mut is_active) = (Checks::<()>::new(false, 0), true);
+        let mut checks = Checks::<()>::new(false, 0);
+        let mut is_active = true;
         let peer = Report {
             is_scraping: true,
             targets_up: 1_000,
@@ -120,8 +134,8 @@ mod tests {
         };
         let has_switched = |&second: &u64| {
             let all = (0..100).map(|key| (key, here(second, key)));
-            let mine = Vec::from_iter(all.filter(|one| is_active && one.1.is_some()));
-            let count = |is_up| mine.iter().filter(|one| one.1 == Some(is_up)).count() as u64;
+            let mine = Vec::from_iter(all.filter(|health| is_active && health.1.is_some()));
+            let count = |is_up| mine.iter().filter(|health| health.1 == Some(is_up)).count() as u64;
             let own = checks.report(Report {
                 targets_up: count(true),
                 targets_down: count(false),
@@ -132,8 +146,8 @@ mod tests {
             let moved = checks.targets_to_ask_about().into_iter();
             let moved = Vec::from_iter(moved.map(|key| (key, elsewhere(second, key))));
             let mine = checks.needs_own_targets(&own).then_some(&mine[..]);
-            checks.note_targets(mine, &moved, now_ms);
-            checks.conclude(asked, (&own, &[Some(&peer); 2]), false, now_ms);
+            checks.record_target_health(mine, &moved, now_ms);
+            checks.conclude(asked, &own, &[Some(&peer); 2], false, now_ms);
             std::mem::replace(&mut is_active, checks.is_active(true)) != is_active
         };
         (0..seconds).step_by(5).filter(has_switched).collect()
@@ -161,14 +175,14 @@ mod tests {
 
     #[test]
     fn a_node_stays_back_unless_most_targets_are_known_to_fail_elsewhere() {
-        let answers: [fn(u64, u64) -> Option<bool>; 5] = [
+        let responses: [fn(u64, u64) -> Option<bool>; 5] = [
             |_, _| Some(true),
             |_, _| None,
             |_, key| Some(key < 40),
             |_, key| (key < 30).then_some(false),
             |second, _| Some(second < 50),
         ];
-        for elsewhere in answers {
+        for elsewhere in responses {
             assert_eq!(switches(150, down, elsewhere), [10, 130, 145]);
         }
     }

@@ -28,7 +28,8 @@ pub struct Report {
 /// Nodes compare their jobs by one hash per group, and send only the groups that differ. Groups
 /// have about this many jobs, so that one differing job causes few others to be sent.
 const JOBS_PER_GROUP: usize = 16;
-/// With more groups, their hashes would add over half to the traffic of a healthy cluster.
+/// The most groups into which jobs are split. The hashes of more groups would increase the traffic
+/// of a healthy cluster by over half.
 const GROUPS_MAX: usize = 128;
 
 /// The results of a node's direct requests to one receiver.

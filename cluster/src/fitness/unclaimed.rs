@@ -1,16 +1,18 @@
-//! Decides from the peers' answers what becomes of a handed-over target that this node's discovery
-//! has not found: either it no longer exists, or this node's discovery is late.
+//! Decides from the peers' responses what becomes of a handed-over target that this node's
+//! discovery has not found: either it no longer exists, or this node's discovery is late.
 
 use serde::{Deserialize, Serialize};
 
-/// The time before the peers are first asked, and between two questions. A handover can arrive
+/// The time before the peers are first asked, and between two requests. A handover can arrive
 /// early, by at most the time between agreeing on a change and its taking effect.
-pub const PAUSE_MS: u64 = 4_000;
-/// The time that peers get to learn of a change of owners before they are asked.
-pub const SPREAD_MS: u64 = 150;
+pub const ASK_INTERVAL_MS: u64 = 4_000;
+/// The time that peers get to learn of a change of target owners, before they are asked who owns a
+/// target.
+pub const PROPAGATION_MS: u64 = 150;
 pub const PEERS_MAX: usize = 6;
-/// After this long, receivers treat a series as ended without a marker.
-pub const KEPT_MS_MAX: u64 = 600_000;
+/// The longest time that an unclaimed target is kept. By then receivers treat its series as ended,
+/// even without staleness markers.
+pub const RETENTION_MS_MAX: u64 = 600_000;
 /// How long a target is kept while no peer can tell whether it exists.
 const UNDECIDED_MS_MAX: u64 = 20_000;
 
@@ -25,25 +27,26 @@ pub enum Owner {
     Undecided,
 }
 
-/// The state of a target that this node has borrowed from its previous owner.
+/// The state of a *borrowed* target: this node's discovery has not found it, so the node scrapes it
+/// with the labels from its previous owner.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Loan {
-    /// This node scrapes it, or is going to.
+pub enum BorrowState {
+    /// This node scrapes the target, or is going to.
     Assigned,
-    /// It has moved on, or this node does not know yet that it comes.
+    /// The target has moved on to another node, or this node does not know yet that it will own it.
     Idle,
 }
 
-/// What to do with the last scrape of a target.
+/// What to do with a handed-over target that this node's discovery had not found.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Verdict<'a> {
-    /// This node, which may be the one that asks, has found the target and owns it.
-    GoesTo(&'a str),
-    /// The peers have found the target, but no owner has yet. Ask again later.
+    /// The named node has discovered the target and owns it. It may be the node that asked.
+    OwnedBy(&'a str),
+    /// The peers have discovered the target, but its owner has not yet. Ask again later.
     Exists,
     /// It is too early to tell. Ask again later.
-    Open,
-    /// No owner has turned up in time.
+    TooEarly,
+    /// No owner has discovered the target in time.
     Dropped,
     /// The target no longer exists, so its series need staleness markers.
     Ended,
@@ -59,23 +62,26 @@ pub struct Ages {
     pub confirmed_ms: u64,
 }
 
-/// Decides on a target that was handed over to the node `me`. A peer that did not answer is `None`.
+/// Decides on a target that was handed over to the node `me`. A peer that did not respond is
+/// `None`.
 pub fn decide<'a>(
     node: (&str, &'a Owner),
-    loan: Option<Loan>,
+    borrow_state: Option<BorrowState>,
     of_peers: &[Option<&'a Owner>],
     mut ages: Ages,
 ) -> Verdict<'a> {
-    let Some(loan) = loan else {
+    let Some(borrow_state) = borrow_state else {
         return decide_unborrowed(node, of_peers, ages);
     };
-    if matches!(node.1, Owner::Node(_)) || loan == Loan::Idle && ages.arrived_ms >= PAUSE_MS {
+    if matches!(node.1, Owner::Node(_))
+        || borrow_state == BorrowState::Idle && ages.arrived_ms >= ASK_INTERVAL_MS
+    {
         return Verdict::GiveBack;
     }
-    // It is scraped for as long as it exists.
-    ages.arrived_ms = ages.arrived_ms.min(KEPT_MS_MAX);
+    // A borrowed target is scraped for as long as it exists, so it must not time out.
+    ages.arrived_ms = ages.arrived_ms.min(RETENTION_MS_MAX);
     match decide_unborrowed(node, of_peers, ages) {
-        Verdict::GoesTo(_) => Verdict::Exists,
+        Verdict::OwnedBy(_) => Verdict::Exists,
         Verdict::Ended => Verdict::GiveBack,
         other => other,
     }
@@ -87,37 +93,37 @@ fn decide_unborrowed<'a>(
     ages: Ages,
 ) -> Verdict<'a> {
     if let Owner::Node(owner) = own {
-        return Verdict::GoesTo(owner);
+        return Verdict::OwnedBy(owner);
     }
-    let answers = || of_peers.iter().flatten().copied();
-    let is_undecided = !of_peers.is_empty() && answers().all(|one| *one == Owner::Undecided);
-    match elect(answers()) {
-        Some(Owner::Node(owner)) if owner != me => Verdict::GoesTo(owner),
-        _ if ages.arrived_ms > KEPT_MS_MAX => Verdict::Dropped,
+    let responses = || of_peers.iter().flatten().copied();
+    let is_undecided = !of_peers.is_empty() && responses().all(|owner| *owner == Owner::Undecided);
+    match agreed_owner(responses()) {
+        Some(Owner::Node(owner)) if owner != me => Verdict::OwnedBy(owner),
+        _ if ages.arrived_ms > RETENTION_MS_MAX => Verdict::Dropped,
         Some(_) => Verdict::Exists,
-        None if ages.arrived_ms < PAUSE_MS => Verdict::Open,
-        None if is_undecided && ages.confirmed_ms < UNDECIDED_MS_MAX => Verdict::Open,
+        None if ages.arrived_ms < ASK_INTERVAL_MS => Verdict::TooEarly,
+        None if is_undecided && ages.confirmed_ms < UNDECIDED_MS_MAX => Verdict::TooEarly,
         None => Verdict::Ended,
     }
 }
 
 /// The time until the peers are asked again about targets that were handed over this long ago.
 pub fn pause_ms(age_ms: u64) -> u64 {
-    match age_ms < PAUSE_MS {
-        true => PAUSE_MS - age_ms,
-        false => PAUSE_MS,
+    match age_ms < ASK_INTERVAL_MS {
+        true => ASK_INTERVAL_MS - age_ms,
+        false => ASK_INTERVAL_MS,
     }
 }
 
-/// An answer that names a target's owner, if at least half of the peers that can tell have found
-/// the target. Peers may know different agreements for a moment, so all must name the same owner;
-/// if they do not, the result is `Undecided`.
-fn elect<'a>(answers: impl Iterator<Item = &'a Owner>) -> Option<&'a Owner> {
-    let (unknown, found): (Vec<_>, Vec<_>) = answers
-        .filter(|answer| **answer != Owner::Undecided)
-        .partition(|answer| **answer == Owner::NotFound);
+/// Combines the peers' responses about a target's owner. Returns `None` unless at least half of the
+/// peers that can tell have discovered the target. Returns `Undecided` if they name different
+/// owners, which happens briefly while a change spreads.
+fn agreed_owner<'a>(responses: impl Iterator<Item = &'a Owner>) -> Option<&'a Owner> {
+    let (unknown, found): (Vec<_>, Vec<_>) = responses
+        .filter(|response| **response != Owner::Undecided)
+        .partition(|response| **response == Owner::NotFound);
     let first = *found.first().filter(|_| found.len() >= unknown.len())?;
-    let is_agreed = found.iter().all(|answer| *answer == first);
+    let is_agreed = found.iter().all(|response| *response == first);
     Some(if is_agreed { first } else { &Owner::Undecided })
 }
 
@@ -129,46 +135,77 @@ mod tests {
     #[test]
     fn a_borrowed_target_is_kept_while_it_is_needed_and_exists() {
         let [me, other] = ["me", "other"].map(|name| Node(name.to_owned()));
-        for (own, loan, peer, arrived_ms, expected) in [
+        for (own, borrow_state, peer, arrived_ms, expected) in [
             (
                 &NotFound,
-                Loan::Assigned,
+                BorrowState::Assigned,
                 &me,
-                2 * KEPT_MS_MAX,
+                2 * RETENTION_MS_MAX,
                 Verdict::Exists,
             ),
-            (&NotFound, Loan::Assigned, &other, PAUSE_MS, Verdict::Exists),
-            (&NotFound, Loan::Idle, &other, SPREAD_MS, Verdict::Exists),
-            (&NotFound, Loan::Idle, &other, PAUSE_MS, Verdict::GiveBack),
             (
                 &NotFound,
-                Loan::Assigned,
+                BorrowState::Assigned,
+                &other,
+                ASK_INTERVAL_MS,
+                Verdict::Exists,
+            ),
+            (
                 &NotFound,
-                PAUSE_MS,
+                BorrowState::Idle,
+                &other,
+                PROPAGATION_MS,
+                Verdict::Exists,
+            ),
+            (
+                &NotFound,
+                BorrowState::Idle,
+                &other,
+                ASK_INTERVAL_MS,
                 Verdict::GiveBack,
             ),
-            (&me, Loan::Assigned, &me, SPREAD_MS, Verdict::GiveBack),
+            (
+                &NotFound,
+                BorrowState::Assigned,
+                &NotFound,
+                ASK_INTERVAL_MS,
+                Verdict::GiveBack,
+            ),
+            (
+                &me,
+                BorrowState::Assigned,
+                &me,
+                PROPAGATION_MS,
+                Verdict::GiveBack,
+            ),
         ] {
             let ages = Ages {
                 arrived_ms,
                 confirmed_ms: 0,
             };
-            let verdict = decide(("me", own), Some(loan), &[Some(peer)], ages);
-            assert_eq!(verdict, expected, "{own:?} {loan:?} {peer:?} {arrived_ms}");
+            let verdict = decide(("me", own), Some(borrow_state), &[Some(peer)], ages);
+            assert_eq!(
+                verdict, expected,
+                "{own:?} {borrow_state:?} {peer:?} {arrived_ms}"
+            );
         }
     }
 
     #[test]
     fn a_target_exists_if_half_of_the_peers_that_can_tell_have_found_it() {
         let [a, b] = ["a", "b"].map(|name| move || Node(name.to_owned()));
-        for (answers, expected) in [
+        for (responses, expected) in [
             (vec![], None),
             (vec![Undecided], None),
             (vec![a(), NotFound, NotFound], None),
             (vec![a(), NotFound, Undecided, Undecided], Some(a())),
             (vec![a(), b()], Some(Undecided)),
         ] {
-            assert_eq!(elect(answers.iter()), expected.as_ref(), "{answers:?}");
+            assert_eq!(
+                agreed_owner(responses.iter()),
+                expected.as_ref(),
+                "{responses:?}"
+            );
         }
     }
 }

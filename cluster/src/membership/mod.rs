@@ -140,7 +140,7 @@ impl Membership {
     /// Fires the due timers. After a pause it postpones them instead, so that replies waiting in
     /// the socket are read first.
     pub fn tick(&mut self, now_ms: u64) {
-        self.allow_for_pause(now_ms);
+        self.postpone_after_pause(now_ms);
         while let Some(timer) = self.timers.take_due(now_ms) {
             let suspect = match &timer {
                 Timer::ChangeSuspectToDown { member_id, .. } => Some(member_id.clone()),
@@ -185,12 +185,12 @@ impl Membership {
         self.run(now_ms, |foca, collected| foca.leave_cluster(collected));
     }
 
-    fn allow_for_pause(&mut self, now_ms: u64) {
+    fn postpone_after_pause(&mut self, now_ms: u64) {
         let due_ms = self.timers.next_due_ms().unwrap_or(now_ms);
         let late_ms = now_ms.saturating_sub(due_ms);
         if late_ms > self.late_ms_max {
-            let answers_ms = self.late_ms_max;
-            self.timers.postpone(late_ms.saturating_add(answers_ms));
+            let responses_ms = self.late_ms_max;
+            self.timers.postpone(late_ms.saturating_add(responses_ms));
         }
     }
 
@@ -199,12 +199,12 @@ impl Membership {
         now_ms: u64,
         action: impl FnOnce(
             &mut Foca<Identity, PostcardCodec, StdRng, NoCustomBroadcast>,
-            &mut Collected<'_>,
+            &mut FocaOutput<'_>,
         ) -> Result<(), foca::Error>,
     ) {
-        self.allow_for_pause(now_ms);
+        self.postpone_after_pause(now_ms);
         let mut renamed = Vec::new();
-        let mut collected = Collected {
+        let mut collected = FocaOutput {
             renamed: &mut renamed,
             now_ms,
             timers: &mut self.timers,
@@ -227,7 +227,7 @@ impl Membership {
 }
 
 /// Collects foca's messages, timers and notifications.
-struct Collected<'a> {
+struct FocaOutput<'a> {
     now_ms: u64,
     renamed: &'a mut Vec<Identity>,
     timers: &'a mut Timers,
@@ -235,7 +235,7 @@ struct Collected<'a> {
     findings: &'a mut Vec<Finding>,
 }
 
-impl foca::Runtime<Identity> for Collected<'_> {
+impl foca::Runtime<Identity> for FocaOutput<'_> {
     fn notify(&mut self, notification: Notification<'_, Identity>) {
         match notification {
             Notification::MemberUp(identity) => self.findings.push(Finding::Up(identity.clone())),
@@ -269,11 +269,11 @@ impl foca::Runtime<Identity> for Collected<'_> {
 }
 
 /// The number of indirect probes, and the gossip fan-out.
-const HELPERS: NonZeroUsize = NonZeroUsize::new(3).expect("3 is not 0");
+const FANOUT: NonZeroUsize = NonZeroUsize::new(3).expect("3 is not 0");
 /// How many times each member passes on a membership update: enough for 1,000 members with some
 /// packet loss.
 const TRANSMISSIONS: NonZeroU8 = NonZeroU8::new(10).expect("10 is not 0");
-const PAYLOAD: NonZeroUsize = NonZeroUsize::new(PAYLOAD_BYTES_MAX).expect("not 0");
+const PACKET_BYTES_MAX: NonZeroUsize = NonZeroUsize::new(PAYLOAD_BYTES_MAX).expect("not 0");
 /// How long a dead identity is remembered: longer than any gossip about it circulates.
 const REMEMBER_DOWN: Duration = Duration::from_secs(3_600);
 
@@ -288,15 +288,15 @@ fn config(detection: Detection) -> foca::Config {
     foca::Config {
         probe_period: Duration::from_millis(detection.probe_period_ms.max(2)),
         probe_rtt: Duration::from_millis(detection.probe_rtt_ms.max(1)),
-        num_indirect_probes: HELPERS,
+        num_indirect_probes: FANOUT,
         max_transmissions: TRANSMISSIONS,
         suspect_to_down_after: Duration::from_millis(detection.suspicion_ms.max(1)),
         remove_down_after: Some(REMEMBER_DOWN),
-        max_packet_size: PAYLOAD,
+        max_packet_size: PACKET_BYTES_MAX,
         notify_down_members: true,
         periodic_announce: every(30_000, NonZeroUsize::MIN),
         periodic_announce_to_down_members: None,
-        periodic_gossip: every(detection.probe_rtt_ms, HELPERS),
+        periodic_gossip: every(detection.probe_rtt_ms, FANOUT),
     }
 }
 

@@ -14,7 +14,7 @@ pub(super) struct Timers {
     /// order.
     added: u64,
     /// The total time for which the process was paused. Timers are postponed by it, or peers whose
-    /// answers still wait in the socket would seem silent.
+    /// responses still wait in the socket would seem silent.
     paused_ms: u64,
 }
 

@@ -73,15 +73,15 @@ pub struct Node {
     /// The number of datagrams and frames sent; used as sequence number and in nonces.
     sequence: u64,
     /// When a large cluster may next gossip a change ahead of its usual round, in monotonic ms.
-    spread_ms: u64,
+    next_gossip_ms: u64,
     /// When the next extra gossip round for a change is due; `u64::MAX` if there is no change.
-    spread_due_ms: u64,
+    gossip_due_ms: u64,
 }
 
 /// The fan-out of extra gossip after a change in a large cluster.
-const SPREAD_FANOUT: usize = 3;
+const GOSSIP_FANOUT: usize = 3;
 /// The time between two rounds of the extra gossip that spreads a change in a large cluster.
-const SPREAD_EVERY_MS: u64 = 200;
+const GOSSIP_INTERVAL_MS: u64 = 200;
 
 impl Node {
     /// Creates a node that knows no other members yet.
@@ -118,8 +118,8 @@ impl Node {
             counters: Counters::default(),
             rng,
             sequence: 0,
-            spread_ms: 0,
-            spread_due_ms: u64::MAX,
+            next_gossip_ms: 0,
+            gossip_due_ms: u64::MAX,
         })
     }
 
@@ -167,13 +167,13 @@ impl Node {
     pub fn receive(&mut self, from: SocketAddr, datagram: &[u8], now: Now, out: &mut Outbox) {
         self.counters.datagrams_received += 1;
         self.counters.bytes_received += datagram.len() as u64;
-        if let Err(cause) = self.take_datagram(from, datagram, now, out) {
+        if let Err(cause) = self.handle_datagram(from, datagram, now, out) {
             self.counters.refused(cause);
         }
-        self.settle_after(false, now, out);
+        self.flush_with(false, now, out);
     }
 
-    fn take_datagram(
+    fn handle_datagram(
         &mut self,
         from: SocketAddr,
         bytes: &[u8],
@@ -190,9 +190,12 @@ impl Node {
         if !is_incarnation(datagram.incarnation, now.unix_ms) {
             return Err(Cause::Malformed);
         }
-        // Another cluster may use the same names. A member that has moved is learnt from a table.
+        // Ignore the datagram, because another cluster may use the same node names. If a member has
+        // really changed its address, a table exchange will show that.
         if datagram.to == 0
-            && (self.contacts).is_namesake(datagram.name, datagram.incarnation, from)
+            && self
+                .contacts
+                .is_name_taken(datagram.name, datagram.incarnation, from)
         {
             return Ok(());
         }
@@ -208,8 +211,8 @@ impl Node {
         if !self.state.may_gossip() {
             return Ok(());
         }
-        // A stranger may be greeting the former holder of this address. It gets only this node's
-        // name, and opens an exchange if it knows that.
+        // An unknown node may be announcing itself to the former holder of this address. Reply only
+        // with this node's name; the sender opens an exchange if it knows that name.
         if !is_to_me && !self.contacts.knows(&sender) {
             if !datagram.payload.is_empty() {
                 self.send(&Identity::unknown(from), &[], now, out);
@@ -220,15 +223,22 @@ impl Node {
         // does not prove that the sender is alive.
         if is_to_me {
             self.contacts
-                .heard(&sender, datagram.incarnation, now.monotonic_ms);
-            let (digest, followers) = (datagram.digest, datagram.followers);
+                .record_message(&sender, datagram.incarnation, now.monotonic_ms);
+            let digest = datagram.digest;
+            let followers = datagram.followers;
             self.state
                 .contact(&sender, datagram.incarnation, digest, followers, now);
         }
-        let digests = (datagram.digest, self.state.digest());
+        let own_digest = self.state.digest();
         let jitter = self.rng.random();
-        self.contacts
-            .compared(&sender, from, digests, jitter, now.monotonic_ms);
+        self.contacts.queue_comparison(
+            &sender,
+            from,
+            datagram.digest,
+            own_digest,
+            jitter,
+            now.monotonic_ms,
+        );
         if !datagram.payload.is_empty() {
             self.membership.receive(datagram.payload, now.monotonic_ms);
         }
@@ -243,8 +253,8 @@ impl Node {
         if self.state.may_gossip() {
             self.membership.tick(now.monotonic_ms);
         }
-        self.spread(now, out);
-        self.settle(now, out);
+        self.send_extra_gossip(now, out);
+        self.flush(now, out);
     }
 
     /// When to call [`Node::tick`], in monotonic ms.
@@ -255,7 +265,7 @@ impl Node {
         }
         let membership = self.membership.next_due_ms().unwrap_or(u64::MAX);
         let contacts = self.contacts.next_due_ms();
-        state.min(membership).min(contacts).min(self.spread_due_ms)
+        state.min(membership).min(contacts).min(self.gossip_due_ms)
     }
 
     /// Starts a membership table exchange with each join address. Call [`Node::join_round_over`]
@@ -266,26 +276,26 @@ impl Node {
                 out.exchanges.push((Arc::from(""), *address));
             }
         }
-        self.settle(now, out);
+        self.flush(now, out);
     }
 
-    /// Whether [`Node::join_round_over`] would make this node found a cluster.
+    /// Whether [`Node::join_round_over`] would make this node bootstrap a cluster.
     #[doc(hidden)]
-    pub fn would_found(&self, now: Now) -> bool {
-        self.state.would_found(now)
+    pub fn would_bootstrap(&self, now: Now) -> bool {
+        self.state.would_bootstrap(now)
     }
 
-    /// Reports that every join address has answered or failed.
+    /// Reports that every join address has responded or failed.
     pub fn join_round_over(&mut self, now: Now, out: &mut Outbox) {
         self.state.join_round_over(now);
-        self.settle(now, out);
+        self.flush(now, out);
     }
 
     /// Sets the state that this node wants, such as whether it scrapes and which jobs it has. The
     /// node proposes any change to the cluster.
     pub fn set_desired(&mut self, desired: DesiredState, now: Now, out: &mut Outbox) {
         self.state.set_desired(desired, now);
-        self.settle(now, out);
+        self.flush(now, out);
     }
 
     /// Sets how long a member must be silent before this node declares it dead without a quorum;
@@ -297,7 +307,7 @@ impl Node {
     /// Declares a silent member dead, even without a quorum. See [`State::forget`].
     pub fn forget(&mut self, name: &str, now: Now, out: &mut Outbox) -> Result<(), ForgetError> {
         let result = self.state.forget(name, now);
-        self.settle(now, out);
+        self.flush(now, out);
         result
     }
 
@@ -314,31 +324,31 @@ impl Node {
         if purpose == Purpose::Exchange {
             self.counters.exchanges_started += 1;
         }
-        self.conversation(now).ask(purpose)
+        self.conversation(now).open_stream(purpose)
     }
 
     /// Processes a frame received on a stream.
     pub fn take(&mut self, stream: &mut Stream, frame: &[u8], now: Now, out: &mut Outbox) -> Taken {
         let mut conversation = self.conversation(now);
-        let taken = conversation.take(stream, frame);
+        let taken = conversation.handle_frame(stream, frame);
         let Conversation {
-            heard,
+            live_peer: heard,
             members,
-            is_news,
+            has_new_entries: is_news,
             ..
         } = conversation;
         for member in members {
-            self.contacts.learnt(&member, now.monotonic_ms);
+            self.contacts.record_mention(&member, now.monotonic_ms);
         }
         if let Some(peer) = heard {
-            self.heard(&peer, is_news, now);
+            self.record_stream_contact(&peer, is_news, now);
         }
         match &taken.then {
             Then::Over(None) => self.counters.exchanges_done += 1,
             Then::Failed(Failure::Unreadable(cause)) => self.counters.refused(*cause),
             _ => {}
         }
-        self.settle(now, out);
+        self.flush(now, out);
         taken
     }
 
@@ -353,13 +363,13 @@ impl Node {
         self.conversation(now).verdict(stream, verdict)
     }
 
-    /// Records that a peer answered on a stream, and announces this node to it if needed.
-    fn heard(&mut self, peer: &Peer, is_news: bool, now: Now) {
-        self.contacts.learnt(peer, now.monotonic_ms);
+    /// Records that a peer responded on a stream, and announces this node to it if needed.
+    fn record_stream_contact(&mut self, peer: &Peer, is_news: bool, now: Now) {
+        self.contacts.record_mention(peer, now.monotonic_ms);
         self.contacts
-            .heard(&peer.name, peer.incarnation, now.monotonic_ms);
+            .record_message(&peer.name, peer.incarnation, now.monotonic_ms);
         self.contacts
-            .exchanged(&peer.name, is_news, now.monotonic_ms);
+            .record_exchange(&peer.name, is_news, now.monotonic_ms);
         if let Some(address) = peer.gossip_address {
             self.greet(&peer.name, peer.incarnation, address, now);
         }
@@ -378,16 +388,16 @@ impl Node {
     }
 
     /// Moves pending messages and exchanges into the outbox.
-    fn settle(&mut self, now: Now, out: &mut Outbox) {
-        self.settle_after(true, now, out);
+    fn flush(&mut self, now: Now, out: &mut Outbox) {
+        self.flush_with(true, now, out);
     }
 
     /// Moves pending messages and exchanges into the outbox. Looks for peers to exchange tables
     /// with only if `is_news` is set or the failure detector reports a change: that search visits
     /// all members, which is too slow to do for every datagram.
-    fn settle_after(&mut self, mut is_news: bool, now: Now, out: &mut Outbox) {
+    fn flush_with(&mut self, mut is_news: bool, now: Now, out: &mut Outbox) {
         if self.state.may_gossip() {
-            is_news |= self.settle_membership(now);
+            is_news |= self.apply_detector_reports(now);
             let members = self.membership.alive_count();
             let digest = self.state.digest();
             let comparisons = self
@@ -399,14 +409,14 @@ impl Node {
             out.exchanges.extend(self.state.to_exchange_with(now));
         }
         self.send_messages(now, out);
-        if self.spread_due_ms == u64::MAX && self.state.is_spreading(now) {
-            self.spread_due_ms = self.spread_ms.max(now.monotonic_ms);
+        if self.gossip_due_ms == u64::MAX && self.state.is_spreading(now) {
+            self.gossip_due_ms = self.next_gossip_ms.max(now.monotonic_ms);
         }
     }
 
     /// Passes this node's incarnation to the failure detector, and the detector's up/down reports
     /// to the state. Returns whether there were any reports.
-    fn settle_membership(&mut self, now: Now) -> bool {
+    fn apply_detector_reports(&mut self, now: Now) -> bool {
         self.membership
             .begin_life(self.state.incarnation(), now.monotonic_ms);
         let mut is_news = false;
@@ -414,17 +424,18 @@ impl Node {
             is_news = true;
             match finding {
                 Finding::Up(identity) => {
-                    self.contacts.up(&identity, now.monotonic_ms);
+                    self.contacts.record_up(&identity, now.monotonic_ms);
                     self.state.up(&identity.name, identity.incarnation, now);
                 }
                 Finding::Down(identity) => {
                     let view = self.state.timeline().view_at(now.unix_ms);
                     let has_targets = view.index_of(&identity.name).is_some();
-                    self.contacts.down(&identity, has_targets, now.monotonic_ms);
+                    self.contacts
+                        .record_down(&identity, has_targets, now.monotonic_ms);
                 }
             }
         }
-        for (name, incarnation) in self.contacts.believed_dead(now.monotonic_ms) {
+        for (name, incarnation) in self.contacts.take_confirmed_down(now.monotonic_ms) {
             is_news = true;
             self.state.down(&name, incarnation, now);
         }
@@ -457,18 +468,18 @@ impl Node {
     }
 
     /// Sends extra gossip after a change, since SWIM traffic alone is too slow in a large cluster.
-    fn spread(&mut self, now: Now, out: &mut Outbox) {
+    fn send_extra_gossip(&mut self, now: Now, out: &mut Outbox) {
         if !self.state.is_spreading(now) {
-            self.spread_due_ms = u64::MAX;
+            self.gossip_due_ms = u64::MAX;
             return;
         }
-        if self.spread_ms > now.monotonic_ms {
+        if self.next_gossip_ms > now.monotonic_ms {
             return;
         }
-        self.spread_ms = now.monotonic_ms + SPREAD_EVERY_MS;
-        self.spread_due_ms = self.spread_ms;
+        self.next_gossip_ms = now.monotonic_ms + GOSSIP_INTERVAL_MS;
+        self.gossip_due_ms = self.next_gossip_ms;
         let alive = self.membership.alive();
-        let chosen = alive.sample(&mut self.rng, SPREAD_FANOUT);
+        let chosen = alive.sample(&mut self.rng, GOSSIP_FANOUT);
         let chosen: Vec<Identity> = chosen.into_iter().cloned().collect();
         for to in chosen {
             self.send(&to, &[], now, out);
@@ -478,7 +489,7 @@ impl Node {
     fn send(&mut self, to: &Identity, payload: &[u8], now: Now, out: &mut Outbox) {
         let nonce = self.nonce();
         let followers = self.state.followers();
-        let has_room = payload.len() + followers.len() <= PAYLOAD_BYTES_MAX;
+        let has_capacity = payload.len() + followers.len() <= PAYLOAD_BYTES_MAX;
         let receiver = match &*to.name {
             "" => 0,
             name => receiver(name, to.incarnation),
@@ -490,7 +501,7 @@ impl Node {
             to: receiver,
             sent_ms: now.unix_ms,
             digest: self.state.digest(),
-            followers: if has_room { &followers } else { &[] },
+            followers: if has_capacity { &followers } else { &[] },
             payload,
         };
         let Some(bytes) = datagram.seal(&self.keys, &nonce) else {
@@ -511,9 +522,9 @@ impl Node {
             state: &mut self.state,
             keys: &self.keys,
             now,
-            heard: None,
+            live_peer: None,
             members: Vec::new(),
-            is_news: false,
+            has_new_entries: false,
         }
     }
 

@@ -2,7 +2,7 @@
 
 use super::Now;
 
-/// Up to this distance, it is better to wait for a wall clock that was set back than to produce
+/// Up to this step size, it is better to wait for a wall clock that was set back than to produce
 /// samples that are out of order.
 pub const CLOCK_WAIT_MS_MAX: i64 = 60_000;
 
@@ -16,7 +16,7 @@ pub struct ClockWatch {
 
 /// A step back of the wall clock.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct SetBack {
+pub struct ClockStep {
     /// The size of the step.
     pub step_ms: i64,
     /// The latest time that the clock had shown.
@@ -34,9 +34,10 @@ impl ClockWatch {
         }
     }
 
-    /// Returns the step if the wall clock shows an earlier time than at the last call. Its distance
-    /// to the monotonic clock is no evidence: a thread may be paused between reading the two.
-    pub fn observe(&mut self, now: Now) -> Option<SetBack> {
+    /// Returns the step if the wall clock shows an earlier time than at the last call. A change in
+    /// its offset from the monotonic clock does not prove a step, because a thread may be paused
+    /// between reading the two clocks.
+    pub fn observe(&mut self, now: Now) -> Option<ClockStep> {
         let last = std::mem::replace(&mut self.last, now);
         if now.unix_ms >= last.unix_ms {
             self.latest_ms = self.latest_ms.max(now.unix_ms);
@@ -49,7 +50,7 @@ impl ClockWatch {
         }
         let passed_ms = now.monotonic_ms.saturating_sub(last.monotonic_ms);
         let back_ms = last.unix_ms.saturating_sub(now.unix_ms);
-        Some(SetBack {
+        Some(ClockStep {
             step_ms: back_ms.saturating_add_unsigned(passed_ms),
             latest_ms,
             is_large,
@@ -80,7 +81,7 @@ mod tests {
             (6_816, 506, Some((10_000, false))),
         ] {
             let step = watch.observe(now(unix_s, monotonic_s));
-            assert_eq!(step.map(|one| (one.step_ms, one.is_large)), expected);
+            assert_eq!(step.map(|back| (back.step_ms, back.is_large)), expected);
         }
     }
 }

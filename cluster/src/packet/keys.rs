@@ -14,13 +14,13 @@ pub type KeyId = [u8; 4];
 pub struct Keys {
     cluster_hash: u32,
     /// The key that encrypts. This key and all `others` can decrypt.
-    first: OpenKey,
-    others: Vec<OpenKey>,
+    first: KeyCipher,
+    others: Vec<KeyCipher>,
     is_secret: bool,
 }
 
 #[derive(Clone)]
-pub(super) struct OpenKey {
+pub(super) struct KeyCipher {
     id: KeyId,
     cipher: XChaCha20Poly1305,
 }
@@ -38,8 +38,8 @@ impl Keys {
         };
         Self {
             cluster_hash: xxh3_64(cluster_name.as_bytes()) as u32,
-            first: OpenKey::new(&first),
-            others: others.iter().map(OpenKey::new).collect(),
+            first: KeyCipher::new(&first),
+            others: others.iter().map(KeyCipher::new).collect(),
             is_secret: !keys.is_empty(),
         }
     }
@@ -53,11 +53,11 @@ impl Keys {
         self.cluster_hash
     }
 
-    pub(super) fn sealing(&self) -> &OpenKey {
+    pub(super) fn encryption_key(&self) -> &KeyCipher {
         &self.first
     }
 
-    pub(super) fn with_id(&self, id: KeyId) -> impl Iterator<Item = &OpenKey> {
+    pub(super) fn with_id(&self, id: KeyId) -> impl Iterator<Item = &KeyCipher> {
         let all = core::iter::once(&self.first).chain(&self.others);
         all.filter(move |key| key.id == id)
     }
@@ -74,7 +74,7 @@ impl fmt::Debug for Keys {
     }
 }
 
-impl OpenKey {
+impl KeyCipher {
     fn new(key: &Key) -> Self {
         let cipher = XChaCha20Poly1305::new(&(*key).into());
         Self {

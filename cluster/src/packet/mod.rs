@@ -144,7 +144,7 @@ impl Cause {
 
 /// Encrypts and authenticates `plain` with the first key.
 pub fn seal(keys: &Keys, kind: Kind, nonce: &Nonce, plain: &[u8]) -> Vec<u8> {
-    let key = keys.sealing();
+    let key = keys.encryption_key();
     let mut bytes = Vec::with_capacity(OVERHEAD_BYTES + plain.len());
     bytes.extend_from_slice(&header(kind, key.id(), keys.cluster_hash()));
     bytes.extend_from_slice(nonce);

@@ -57,7 +57,8 @@ fn refusals_say_why() {
 
 #[test]
 fn clusters_without_a_secret_are_kept_apart_by_name() {
-    let (blue, green) = (Keys::new("blue", &[]), Keys::new("green", &[]));
+    let blue = Keys::new("blue", &[]);
+    let green = Keys::new("green", &[]);
     let sealed = seal(&blue, Kind::Frame, &[7; 24], b"text");
     assert_eq!(open(&blue, Kind::Frame, &sealed), Ok(b"text".to_vec()));
     assert_eq!(open(&green, Kind::Frame, &sealed), Err(Cause::ClusterName));
@@ -165,7 +166,8 @@ proptest! {
     fn garbage_is_refused(bytes in prop::collection::vec(any::<u8>(), 0..1_500)) {
         let keys = keys(&[OLD]);
         prop_assert!(Datagram::open(&keys, &bytes).is_err());
-        let mut dressed = header(Kind::Datagram, keys.sealing().id(), keys.cluster_hash()).to_vec();
+        let mut dressed =
+            header(Kind::Datagram, keys.encryption_key().id(), keys.cluster_hash()).to_vec();
         dressed.extend_from_slice(&bytes);
         prop_assert!(Datagram::open(&keys, &dressed).is_err());
         // Random bytes may happen to decode as plaintext; the name must then be valid.

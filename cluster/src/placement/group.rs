@@ -5,14 +5,14 @@ use super::fill::{self, MemberLoad, bucket_of};
 use super::{Loads, NOBODY};
 use crate::key::TargetKey;
 use crate::member::{Active, ZoneId};
-use crate::placement_key::{PlacementKey, REPLICAS_MAX, place_of};
+use crate::placement_key::{PlacementKey, REPLICAS_MAX, replica_position};
 use crate::ring::Ring;
 use std::collections::BTreeMap;
 
 /// The members that scrape the same jobs.
 #[derive(Debug)]
 pub(crate) struct Group {
-    pub(super) whole: Part,
+    pub(super) all_zones: Part,
     /// The members by zone. Empty if all are in the same zone, or none has a zone.
     pub(super) zones: BTreeMap<ZoneId, Part>,
 }
@@ -39,7 +39,7 @@ pub enum ZoneFit {
     Own,
     /// The target's zone has no member that scrapes its job.
     Empty,
-    /// The members in the target's zone have no room left.
+    /// The members in the target's zone have no capacity left.
     Full,
 }
 
@@ -56,48 +56,50 @@ impl Group {
         let mut zones: BTreeMap<ZoneId, Part> = by_zone.into_iter().map(part).collect();
         zones.retain(|_, part| !part.indexes.is_empty());
         Self {
-            whole: Part::new(members, indexes),
+            all_zones: Part::new(members, indexes),
             zones,
         }
     }
 
     /// The owner of a target whose cost is not reported individually; `NOBODY` if no member has
-    /// room for it. `taken` lists the members that own other replicas of the target.
+    /// capacity for it. `taken` lists the members that own other replicas of the target.
     #[inline(always)]
     pub(crate) fn owner(&self, placement: &PlacementKey, taken: &[u32]) -> Option<u32> {
-        let (place, index) = (placement.place(), placement.replica.index);
+        let place = placement.place();
+        let index = placement.replica.index;
         match self.zones.get(&placement.zone) {
-            None => self.whole.owner(place, index, taken),
+            None => self.all_zones.owner(place, index, taken),
             Some(part) => match part.owner(place, index, taken) {
-                Some(NOBODY) | None => self.whole.owner(elsewhere(place), index, taken),
+                Some(NOBODY) | None => self.all_zones.owner(overflow_position(place), index, taken),
                 owner => owner,
             },
         }
     }
 
     /// The first member at or after the target on the ring that passes `is_free`. The target's zone
-    /// is preferred if it has room and such a member.
+    /// is preferred if it has capacity and such a member.
     pub(crate) fn next(
         &self,
         placement: &PlacementKey,
         is_free: impl Fn(&u32) -> bool,
     ) -> Option<u32> {
-        let (place, index) = (placement.place(), placement.replica.index);
+        let place = placement.place();
+        let index = placement.replica.index;
         let own = self.zones.get(&placement.zone);
         if own.is_some_and(|part| part.is_full(place, index)) {
-            let key = place_of(elsewhere(place), index);
-            return self.whole.next(key, is_free);
+            let key = replica_position(overflow_position(place), index);
+            return self.all_zones.next(key, is_free);
         }
         // First check that the zone has a free member. Finding that out by walking the ring would
         // visit each member over 100 times.
         let own = own.filter(|part| part.indexes.iter().any(&is_free));
-        let part = own.unwrap_or(&self.whole);
-        part.next(place_of(place, index), is_free)
+        let part = own.unwrap_or(&self.all_zones);
+        part.next(replica_position(place, index), is_free)
     }
 
     /// Whether there are enough members for a replica with this index.
     pub(crate) fn has_member_for(&self, index: u8) -> bool {
-        usize::from(index) < self.whole.indexes.len()
+        usize::from(index) < self.all_zones.indexes.len()
     }
 
     /// Whether `owner` is in the target's preferred `zone`, and if not, why.
@@ -113,8 +115,8 @@ impl Group {
     }
 
     /// Whether targets are distributed by cost rather than by the ring alone.
-    pub(crate) fn is_level(&self) -> bool {
-        let mut parts = self.zones.values().chain([&self.whole]);
+    pub(crate) fn is_balanced_by_cost(&self) -> bool {
+        let mut parts = self.zones.values().chain([&self.all_zones]);
         parts.any(|part| !part.buckets.is_empty())
     }
 
@@ -127,10 +129,10 @@ impl Group {
             for ((_, zone), rest) in rest.range((index, ZoneId(0))..=(index, ZoneId(u64::MAX))) {
                 left += match self.zones.get_mut(zone) {
                     None => *rest,
-                    Some(part) => part.fill(&mut load, loads, &loads.most_in_zone, *rest, index),
+                    Some(part) => part.fill(&mut load, loads, &loads.zone_limits, *rest, index),
                 };
             }
-            self.whole
+            self.all_zones
                 .fill(&mut load, loads, &loads.budgets, left, index);
         }
     }
@@ -153,24 +155,26 @@ impl Part {
     #[inline(always)]
     fn owner(&self, place: TargetKey, index: u8, taken: &[u32]) -> Option<u32> {
         let member = |at: u32| self.indexes[at as usize];
-        let key = place_of(place, index);
+        let key = replica_position(place, index);
         let owner = match self.buckets.get(&index) {
             Some(buckets) => buckets.get(bucket_of(place)).copied(),
             None => self.ring.owner_index(key).map(member),
         };
         match owner {
-            Some(owner) if taken.contains(&owner) => self.next(key, |one| !taken.contains(one)),
+            Some(owner) if taken.contains(&owner) => {
+                self.next(key, |member| !taken.contains(member))
+            }
             owner => owner,
         }
     }
 
     /// The first member at or after `key` on the ring that passes `is_free`.
     fn next(&self, key: TargetKey, is_free: impl Fn(&u32) -> bool) -> Option<u32> {
-        let mut members = self.ring.around(key).map(|at| self.indexes[at as usize]);
+        let mut members = self.ring.walk_from(key).map(|at| self.indexes[at as usize]);
         members.find(is_free)
     }
 
-    /// Whether no member had room for the bucket that contains the ring position `place`.
+    /// Whether no member had capacity for the bucket that contains the ring position `place`.
     fn is_full(&self, place: TargetKey, index: u8) -> bool {
         let buckets = self.buckets.get(&index);
         buckets.is_some_and(|buckets| buckets[bucket_of(place)] == NOBODY)
@@ -192,27 +196,28 @@ impl Part {
         let member = |index: &u32| MemberLoad {
             weight: loads.weights[*index as usize],
             load: load[*index as usize],
-            most: most[*index as usize],
+            load_max: most[*index as usize],
         };
         let members: Vec<MemberLoad> = self.indexes.iter().map(member).collect();
         let has_lower = |bucket: usize, at: u32| {
             let mut lower = self.buckets.values();
             lower.any(|buckets| buckets[bucket] == self.indexes[at as usize])
         };
-        let (mut buckets, rooms) = fill::buckets(&self.ring, &members, amount, index, has_lower);
+        let (mut buckets, capacities) =
+            fill::buckets(&self.ring, &members, amount, index, has_lower);
         for owner in buckets.iter_mut().filter(|owner| **owner != NOBODY) {
             *owner = self.indexes[*owner as usize];
         }
         self.buckets.insert(index, buckets);
-        for (member, room) in self.indexes.iter().zip(&rooms) {
-            load[*member as usize] += room;
+        for (member, capacity) in self.indexes.iter().zip(&capacities) {
+            load[*member as usize] += capacity;
         }
-        (amount - rooms.iter().sum::<f64>()).max(0.0)
+        (amount - capacities.iter().sum::<f64>()).max(0.0)
     }
 }
 
 /// Rehashes the ring position of a target that does not fit into its zone. Such targets would
 /// otherwise be close together on the ring.
-fn elsewhere(key: TargetKey) -> TargetKey {
+fn overflow_position(key: TargetKey) -> TargetKey {
     TargetKey(key.0.wrapping_mul(0x9e37_79b9_7f4a_7c15))
 }

@@ -1,18 +1,18 @@
 //! Balances targets among members by cost: heavy (expensive) targets one by one, and the other,
 //! light targets in buckets of ring positions.
 //!
-//! A heavy target goes to the first member at or after it on the ring that has room for it. A
-//! member has room up to its weighted share of the total load, plus some slack. Light targets then
-//! fill all members to the same load per weight, bucket by bucket. The load is thus even, and few
-//! targets move when it changes.
+//! A heavy target goes to the first member at or after it on the ring that has capacity for it. A
+//! member has capacity up to its weighted share of the total load, plus some slack. Light targets
+//! then fill all members to the same load per weight, bucket by bucket. The load is thus even, and
+//! few targets move when it changes.
 //!
-//! A target stays in its zone while the zone's members have room: up to their budgets (load
+//! A target stays in its zone while the zone's members have capacity: up to their budgets (load
 //! limits), or 1.5 times the mean load. A target that fits into no budget is refused. All nodes
 //! compute the same result from the membership table. For some seconds after a crash, members may
 //! exceed these limits (`view/interim.rs`).
 //!
-//! If the budgets together are too small, the heaviest targets are refused first, so that one that
-//! swells does not push out many others.
+//! If the budgets together are too small, the heaviest targets are refused first, so that a target
+//! that suddenly grows does not push out many others.
 //!
 //! No member gets two replicas of a target: each bucket is assigned once per replica index, to a
 //! member that has no lower-numbered replica of it.
@@ -38,8 +38,8 @@ use std::collections::{BTreeMap, HashMap};
 const HEAVY_SLACK: f64 = 0.05;
 /// A member without a load limit takes targets of its own zone up to this multiple of its fair
 /// share.
-const ZONE_STRETCH: f64 = 1.5;
-/// Stands in for a member index when no member has room.
+const ZONE_OVERLOAD_FACTOR: f64 = 1.5;
+/// Stands in for a member index when no member has capacity.
 pub(crate) const NOBODY: u32 = u32::MAX;
 
 /// The costs of targets that the members have reported.
@@ -50,7 +50,7 @@ pub(crate) struct Costs {
     heavy: Vec<HeavyTarget>,
     /// The total cost of all targets that are not reported individually, by replica index and zone;
     /// empty if no member has reported it.
-    rest: BTreeMap<(u8, ZoneId), f64>,
+    light_totals: BTreeMap<(u8, ZoneId), f64>,
 }
 
 /// Each member's load and limits, in samples per second.
@@ -60,7 +60,7 @@ pub(crate) struct Loads {
     weights: Vec<f64>,
     budgets: Vec<f64>,
     /// The load up to which each member takes targets of its own zone.
-    most_in_zone: Vec<f64>,
+    zone_limits: Vec<f64>,
     /// Each member's load from the expensive targets that are placed individually.
     heavy: Vec<f64>,
 }
@@ -69,13 +69,15 @@ impl Costs {
     /// Collects the costs that `members` have reported. Returns `None` if there are none.
     pub(crate) fn new(members: &[Active]) -> Option<Self> {
         let mut heavy = BTreeMap::<(JobId, u64), (i64, HeavyTarget)>::new();
-        let (mut rest, mut reporters) = (BTreeMap::<(u8, ZoneId), f64>::new(), 0usize);
+        let mut rest = BTreeMap::<(u8, ZoneId), f64>::new();
+        let mut reporters = 0usize;
         for stage in members.iter().map(|member| &member.stage) {
             for target in stage.heavy.iter().filter(|target| target.is_target()) {
                 // The old and the new owner may both report a target; the later report wins.
                 let report = (stage.from_ms, *target);
                 let last = heavy.entry((target.job, target.key)).or_insert(report);
-                let order = |one: &(i64, HeavyTarget)| (one.0, one.1.samples_per_s, one.1.zone);
+                let order =
+                    |report: &(i64, HeavyTarget)| (report.0, report.1.samples_per_s, report.1.zone);
                 if order(&report) > order(last) {
                     *last = report;
                 }
@@ -98,7 +100,10 @@ impl Costs {
         rest.retain(|(index, _), sum| *sum > 0.0 && usize::from(*index) < takers);
         let mut heavy: Vec<HeavyTarget> = heavy.into_values().map(|(_, target)| target).collect();
         heavy.sort_by_key(|target| (Reverse(target.samples_per_s), target.job, target.key));
-        (!rest.is_empty() || !heavy.is_empty()).then_some(Self { heavy, rest })
+        (!rest.is_empty() || !heavy.is_empty()).then_some(Self {
+            heavy,
+            light_totals: rest,
+        })
     }
 
     /// Chooses the owners of the expensive targets whose costs are reported individually.
@@ -114,7 +119,8 @@ impl Costs {
         let mut owners = HashMap::<JobId, HashMap<u64, u32>>::new();
         let shed = self.shed_count(members, &group_of);
         for (rank, target) in self.heavy.iter().enumerate() {
-            let Some(group) = group_of(target.job).filter(|group| !group.whole.indexes.is_empty())
+            let Some(group) =
+                group_of(target.job).filter(|group| !group.all_zones.indexes.is_empty())
             else {
                 continue;
             };
@@ -129,25 +135,25 @@ impl Costs {
             placement.replica.count = REPLICAS_MAX;
             let siblings = placement.siblings();
             let taken = siblings.filter_map(|sibling| of_job.get(&sibling.key.0).copied());
-            let one = Heavy {
+            let placed = HeavyPlacement {
                 target,
                 taken: taken.collect(),
             };
             let own = group.zones.get(&target.zone);
             let own_level = level_of_zone.get(&target.zone).copied().unwrap_or(level);
             let find = |part, level: f64, most: &[f64]| {
-                loads.first(part, &one, level * (1.0 + HEAVY_SLACK), most)
+                loads.first_within_level(part, &placed, level * (1.0 + HEAVY_SLACK), most)
             };
             let in_zone = |part: &'a Part| {
                 find(part, own_level, &loads.budgets)
-                    .or_else(|| loads.least(part, &one, &loads.most_in_zone))
+                    .or_else(|| loads.least_loaded(part, &placed, &loads.zone_limits))
             };
             let owner = own
                 .and_then(in_zone)
-                .or_else(|| find(&group.whole, level, &loads.budgets))
+                .or_else(|| find(&group.all_zones, level, &loads.budgets))
                 // A target that is too expensive for any member's fair share stays in its zone.
-                .or_else(|| own.and_then(|part| loads.least(part, &one, &loads.budgets)))
-                .or_else(|| loads.least(&group.whole, &one, &loads.budgets))
+                .or_else(|| own.and_then(|part| loads.least_loaded(part, &placed, &loads.budgets)))
+                .or_else(|| loads.least_loaded(&group.all_zones, &placed, &loads.budgets))
                 .unwrap_or(NOBODY);
             if let Some(load) = loads.heavy.get_mut(owner as usize) {
                 *load += f64::from(target.samples_per_s);
@@ -163,21 +169,23 @@ impl Costs {
         members: &[Active],
         group_of: impl Fn(JobId) -> Option<&'a Group>,
     ) -> usize {
-        let sheds = |one: &HeavyTarget| {
-            one.job == HeavyTarget::BUDGET && one.key == HeavyTarget::SHEDS_HEAVIEST
+        let sheds = |target: &HeavyTarget| {
+            target.job == HeavyTarget::BUDGET && target.key == HeavyTarget::SHEDS_HEAVIEST
         };
         let takers = || members.iter().filter(|member| member.stage.weight > 0);
-        // A member of an older release would compute other owners.
+        // Shed targets only if all members do, because a member of an older release would compute
+        // other owners.
         if !takers().all(|member| member.stage.heavy.iter().any(sheds)) {
             return 0;
         }
-        let mut room = takers().map(budget).sum::<f64>() - self.rest.values().sum::<f64>();
+        let mut capacity =
+            takers().map(budget).sum::<f64>() - self.light_totals.values().sum::<f64>();
         let lightest_refused = self.heavy.iter().rposition(|target| {
             if group_of(target.job).is_some_and(|group| group.has_member_for(target.replica.index))
             {
-                room -= f64::from(target.samples_per_s);
+                capacity -= f64::from(target.samples_per_s);
             }
-            room < 0.0
+            capacity < 0.0
         });
         lightest_refused.map_or(0, |rank| rank + 1)
     }
@@ -186,14 +194,14 @@ impl Costs {
     /// scrape the same jobs. That total is not broken down by job, so the group's share of it is
     /// estimated from the group's weight.
     pub(crate) fn fill(&self, group: &mut Group, loads: &Loads) {
-        if self.rest.is_empty() {
+        if self.light_totals.is_empty() {
             return;
         }
         let weight = |index: &u32| loads.weights[*index as usize];
-        let of_group: f64 = group.whole.indexes.iter().map(weight).sum();
+        let of_group: f64 = group.all_zones.indexes.iter().map(weight).sum();
         let of_all: f64 = loads.weights.iter().sum();
         let part = of_group / of_all.max(1.0);
-        let rest = self.rest.iter().map(|(of, sum)| (*of, sum * part));
+        let rest = self.light_totals.iter().map(|(of, sum)| (*of, sum * part));
         group.fill(&rest.collect(), loads);
     }
 
@@ -201,7 +209,10 @@ impl Costs {
     fn total(&self, is_meant: impl Fn(ZoneId) -> bool) -> f64 {
         let heavy = self.heavy.iter().filter(|target| is_meant(target.zone));
         let heavy: f64 = heavy.map(|target| f64::from(target.samples_per_s)).sum();
-        let rest = self.rest.iter().filter(|((_, zone), _)| is_meant(*zone));
+        let rest = self
+            .light_totals
+            .iter()
+            .filter(|((_, zone), _)| is_meant(*zone));
         heavy + rest.map(|(_, sum)| sum).sum::<f64>()
     }
 
@@ -211,10 +222,10 @@ impl Costs {
         let budgets: Vec<f64> = members.iter().map(budget).collect();
         let in_zone = |(weight, budget): (&f64, &f64)| match budget.is_finite() {
             true => *budget,
-            false => level * weight * ZONE_STRETCH,
+            false => level * weight * ZONE_OVERLOAD_FACTOR,
         };
         Loads {
-            most_in_zone: weights.iter().zip(&budgets).map(in_zone).collect(),
+            zone_limits: weights.iter().zip(&budgets).map(in_zone).collect(),
             heavy: vec![0.0; members.len()],
             weights,
             budgets,
@@ -227,7 +238,7 @@ impl Costs {
         for (index, member) in members.iter().enumerate() {
             let (weight, most) = zones.entry(ZoneId::new(&member.zone)).or_default();
             *weight += loads.weights[index];
-            *most += loads.most_in_zone[index];
+            *most += loads.zone_limits[index];
         }
         let level = |(zone, (weight, most)): (ZoneId, (f64, f64))| {
             let own = self.total(|of| of == zone);
@@ -238,7 +249,7 @@ impl Costs {
 }
 
 /// An expensive target that is being placed, and the members that own its other replicas.
-struct Heavy<'a> {
+struct HeavyPlacement<'a> {
     target: &'a HeavyTarget,
     taken: Vec<u32>,
 }
@@ -246,27 +257,39 @@ struct Heavy<'a> {
 impl Loads {
     /// A member's load per weight with the target added. `None` if its load would exceed its limit
     /// in `most`, or if it already owns another replica of the target.
-    fn after(&self, member: u32, one: &Heavy<'_>, most: &[f64]) -> Option<f64> {
+    fn load_with_target(
+        &self,
+        member: u32,
+        placed: &HeavyPlacement<'_>,
+        most: &[f64],
+    ) -> Option<f64> {
         let index = member as usize;
-        let after = self.heavy[index] + f64::from(one.target.samples_per_s);
-        let may = after <= most[index] && !one.taken.contains(&member);
+        let after = self.heavy[index] + f64::from(placed.target.samples_per_s);
+        let may = after <= most[index] && !placed.taken.contains(&member);
         may.then_some(after / self.weights[index])
     }
 
     /// The first member at or after the target on the ring whose load per weight stays within
     /// `level`.
-    fn first(&self, part: &Part, one: &Heavy<'_>, level: f64, most: &[f64]) -> Option<u32> {
-        let has_room = |member: &u32| {
-            let after = self.after(*member, one, most);
+    fn first_within_level(
+        &self,
+        part: &Part,
+        placed: &HeavyPlacement<'_>,
+        level: f64,
+        most: &[f64],
+    ) -> Option<u32> {
+        let has_capacity = |member: &u32| {
+            let after = self.load_with_target(*member, placed, most);
             after.is_some_and(|after| after <= level)
         };
-        around(part, one.target).find(has_room)
+        members_from_target(part, placed.target).find(has_capacity)
     }
 
     /// The member with the lowest load after taking the target; ring order breaks ties.
-    fn least(&self, part: &Part, one: &Heavy<'_>, most: &[f64]) -> Option<u32> {
-        let all = around(part, one.target).chain(part.indexes.iter().copied());
-        let may = all.filter_map(|member| Some((self.after(member, one, most)?, member)));
+    fn least_loaded(&self, part: &Part, placed: &HeavyPlacement<'_>, most: &[f64]) -> Option<u32> {
+        let all = members_from_target(part, placed.target).chain(part.indexes.iter().copied());
+        let may =
+            all.filter_map(|member| Some((self.load_with_target(member, placed, most)?, member)));
         may.min_by(|a, b| a.0.total_cmp(&b.0))
             .map(|(_, member)| member)
     }
@@ -274,9 +297,9 @@ impl Loads {
 
 /// The members in ring order, starting at the target's position. The walk ends after eight ring
 /// tokens per member.
-fn around<'a>(part: &'a Part, target: &HeavyTarget) -> impl Iterator<Item = u32> + 'a {
-    let around = part.ring.around(TargetKey(target.key));
-    let some = around.take(8 * part.indexes.len());
+fn members_from_target<'a>(part: &'a Part, target: &HeavyTarget) -> impl Iterator<Item = u32> + 'a {
+    let members_from_target = part.ring.walk_from(TargetKey(target.key));
+    let some = members_from_target.take(8 * part.indexes.len());
     some.map(|at| part.indexes[at as usize])
 }
 

@@ -105,10 +105,8 @@ fn a_join_moves_little() {
     let targets = targets(100_000, 3);
     let before: Vec<usize> = (0..NODES).collect();
     let after: Vec<usize> = (0..=NODES).collect();
-    let (before, after) = (
-        view(&before, &targets, |_| 1),
-        view(&after, &targets, |_| 1),
-    );
+    let before = view(&before, &targets, |_| 1);
+    let after = view(&after, &targets, |_| 1);
     let moved = targets
         .iter()
         .filter(|(key, _)| before.owner(JOB, *key) != after.owner(JOB, *key));
@@ -168,7 +166,8 @@ fn zoned(count: u64, zone: &'static str, cost: u32) -> Vec<Zoned> {
 
 /// The load of each member, and the total cost of the refused targets.
 fn loads(view: &View, targets: &[Zoned]) -> (Vec<f64>, f64) {
-    let (mut loads, mut refused) = (vec![0.0; view.members().len()], 0.0);
+    let mut loads = vec![0.0; view.members().len()];
+    let mut refused = 0.0;
     let ring = view.job(JOB).unwrap();
     for target in targets {
         let place = ring.place(&placement(target));
@@ -188,7 +187,8 @@ fn equal_costs_are_leveller_than_on_the_ring_and_a_join_moves_little() {
     for nodes in [3, 50] {
         let targets = zoned(nodes as u64 * 1_000, "", 10);
         let of = |count: usize| zoned_view(&vec![("", 0); count], &targets, 1_000);
-        let (before, after) = (of(nodes), of(nodes + 1));
+        let before = of(nodes);
+        let after = of(nodes + 1);
         let (level, _) = loads(&before, &targets);
         let worst = level.iter().copied().fold(0.0, f64::max) / 10_000.0;
         assert!(worst <= 1.10, "{worst}");
@@ -303,10 +303,8 @@ fn a_join_moves_no_target_out_of_a_zone_that_has_room() {
     let targets = [zoned(5_000, "a", 10), zoned(5_000, "b", 10)].concat();
     let before = [("a", 0), ("a", 0), ("b", 0), ("b", 0)];
     let after = [("a", 0), ("a", 0), ("b", 0), ("b", 0), ("b", 0)];
-    let (before, after) = (
-        zoned_view(&before, &targets, 1_000),
-        zoned_view(&after, &targets, 1_000),
-    );
+    let before = zoned_view(&before, &targets, 1_000);
+    let after = zoned_view(&after, &targets, 1_000);
     let moved = |targets: &[Zoned]| {
         let owner = |view: &View, target: &Zoned| {
             let owner = view.owner_of(JOB, &placement(target));
@@ -410,7 +408,8 @@ fn a_job_that_few_members_have_is_not_refused_as_if_all_were_theirs() {
 #[test]
 fn a_full_cluster_gives_up_its_heaviest_target_unless_an_older_member_would_disagree() {
     let mut targets = zoned(1_500, "", 10);
-    (targets[0].cost, targets[1].cost) = (9_000, 2_000);
+    targets[0].cost = 9_000;
+    targets[1].cost = 2_000;
     let refused = |budget| loads(&zoned_view(&[("", budget); 2], &targets, 1_000), &targets).1;
     assert_eq!(
         [14_000, 10_000, 8_000].map(refused),

@@ -1,7 +1,8 @@
-//! Keeps the owners of targets as they are when the wall clock is set far back.
+//! Keeps the owners of targets unchanged when the wall clock is set far back.
 //!
-//! Joins and crashes that have happened then seem to lie ahead. Without this module the node would
-//! go by the members of an earlier time, and could not propose a change until its clock caught up.
+//! After such a step, past joins and crashes have timestamps in the future. Without this module the
+//! node would use the membership of an earlier time, and could not propose a change until its clock
+//! caught up.
 
 use super::{Event, State};
 use crate::member::{Member, Stage};
@@ -13,19 +14,21 @@ impl State {
             return;
         };
         self.peers.forget_skews();
-        self.date_own_entry_anew(step.latest_ms, now);
+        self.redate_own_entry(step.latest_ms, now);
         self.derived.forget_history();
-        // Even with the same owners, assignments that begin at the old time must be made anew.
+        // Even if no owner changes, the caller must redo the assignments whose start times were
+        // taken from the clock before the step.
         self.events.push(Event::TimelineChanged);
     }
 
-    /// Lets the state that was in force at `before_ms` begin now. A change that was planned for
-    /// later is dropped, and will be proposed again.
-    fn date_own_entry_anew(&mut self, before_ms: i64, now: Now) {
+    /// Rewrites this node's entry after a clock step, so that the state that was in force at
+    /// `before_ms` begins no later than now. A change that was planned for later is dropped, and
+    /// will be proposed again.
+    fn redate_own_entry(&mut self, before_ms: i64, now: Now) {
         let Some(own) = self.table.member(&self.own.name).cloned() else {
             return;
         };
-        let is_current = self.start.is_published() && own.incarnation == self.own.incarnation;
+        let is_current = self.join.is_published() && own.incarnation == self.own.incarnation;
         if !is_current || (own.now.from_ms <= now.unix_ms && own.next.is_none()) {
             return;
         }
@@ -44,6 +47,6 @@ impl State {
             next: None,
             ..(*own).clone()
         };
-        self.write(member, now);
+        self.put_own_entry(member, now);
     }
 }

@@ -1,9 +1,9 @@
 //! Recomputes the dead members and the `Timeline` of target owners when the membership table
 //! changes.
 
-use super::crashes::Dead;
+use super::crashes::DeadMembers;
 use super::messages::Crash;
-use super::views::Tracks;
+use super::views::MemberHistories;
 use super::{Death, Event, State};
 use crate::now::Now;
 use crate::timeline::Timeline;
@@ -18,15 +18,15 @@ const REFRESH_MS_PER_MEMBER: f64 = 0.5;
 /// The state that is computed from the membership table, and whether it is up to date.
 #[derive(Debug)]
 pub(super) struct Derived {
-    dead: Dead,
-    tracks: Tracks,
+    dead: DeadMembers,
+    histories: MemberHistories,
     timeline: Arc<Timeline>,
     /// Whether the membership table has changed since the dead members and the target owners were
     /// computed.
-    is_changed: bool,
+    needs_refresh: bool,
     /// Whether entries of other members have changed. A large cluster applies such changes later,
     /// in a batch.
-    is_stale: bool,
+    has_batched_changes: bool,
     /// When the dead members and the target owners were last computed, in monotonic ms.
     refreshed_ms: u64,
 }
@@ -34,16 +34,16 @@ pub(super) struct Derived {
 impl Derived {
     pub(super) fn new(me: Arc<str>) -> Self {
         Self {
-            dead: Dead::default(),
-            tracks: Tracks::default(),
+            dead: DeadMembers::default(),
+            histories: MemberHistories::default(),
             timeline: Arc::new(Timeline::new(me, vec![(i64::MIN, Arc::default())])),
-            is_changed: false,
-            is_stale: false,
+            needs_refresh: false,
+            has_batched_changes: false,
             refreshed_ms: 0,
         }
     }
 
-    pub(super) fn dead(&self) -> &Dead {
+    pub(super) fn dead(&self) -> &DeadMembers {
         &self.dead
     }
 
@@ -52,54 +52,58 @@ impl Derived {
     }
 
     /// Whether other members' entries have changed and the batched recomputation is still pending.
-    pub(super) fn is_stale(&self) -> bool {
-        self.is_stale
+    pub(super) fn has_batched_changes(&self) -> bool {
+        self.has_batched_changes
     }
 
     /// Records a membership table change that must be applied at the next recomputation, without
     /// batching.
     pub(super) fn mark_changed(&mut self) {
-        self.is_changed = true;
+        self.needs_refresh = true;
     }
 
     /// Records a change of another member's entry, which a large cluster may apply later, in a
     /// batch.
     pub(super) fn mark_stale(&mut self) {
-        self.is_stale = true;
+        self.has_batched_changes = true;
     }
 
     /// Forgets the members' past states when this node leaves its cluster, since they mean nothing
     /// in another one.
     pub(super) fn leave_cluster(&mut self) {
-        self.tracks = Tracks::default();
+        self.histories = MemberHistories::default();
         self.mark_changed();
     }
 
     /// Lets each member's present state apply to all earlier times too.
     pub(super) fn forget_history(&mut self) {
-        self.tracks.forget_history();
+        self.histories.forget_history();
         self.mark_changed();
     }
 
     /// Whether a recomputation is due. If so, clears the change flags, and the caller must
     /// recompute.
-    fn take_refresh_turn(&mut self, members: usize, is_large: bool, now: Now) -> bool {
+    fn take_refresh_due(&mut self, members: usize, is_large: bool, now: Now) -> bool {
         let every_ms = REFRESH_MS.max((members as f64 * REFRESH_MS_PER_MEMBER) as u64);
         let is_late = now.monotonic_ms.saturating_sub(self.refreshed_ms) >= every_ms;
         let is_outdated = self.dead.is_outdated(now.unix_ms);
-        let is_due = self.is_changed || is_outdated || self.is_stale && (is_late || !is_large);
+        let is_due =
+            self.needs_refresh || is_outdated || self.has_batched_changes && (is_late || !is_large);
         if is_due {
-            self.is_changed = false;
-            self.is_stale = false;
+            self.needs_refresh = false;
+            self.has_batched_changes = false;
             self.refreshed_ms = now.monotonic_ms;
         }
         is_due
     }
 
     pub(super) fn check_invariants(&self, is_large: bool, may_gossip: bool) {
-        debug_assert!(!self.is_changed, "BUG: a membership change was not applied");
         debug_assert!(
-            is_large || !self.is_stale,
+            !self.needs_refresh,
+            "BUG: a membership change was not applied"
+        );
+        debug_assert!(
+            is_large || !self.has_batched_changes,
             "BUG: a membership change was deferred although the cluster is small"
         );
         debug_assert!(
@@ -113,15 +117,16 @@ impl State {
     /// Recomputes the dead members and the target owners, and handles this node being declared
     /// dead.
     pub(super) fn refresh(&mut self, now: Now) {
-        let (members, is_large) = (self.table.len(), self.is_large());
-        if !self.derived.take_refresh_turn(members, is_large, now) {
+        let members = self.table.len();
+        let is_large = self.is_large();
+        if !self.derived.take_refresh_due(members, is_large, now) {
             return;
         }
-        let dead = Dead::new(self.table.crashes()).seen_at(now.unix_ms);
+        let dead = DeadMembers::new(self.table.crashes()).evaluated_at(now.unix_ms);
         let before = std::mem::replace(&mut self.derived.dead, dead);
-        for crash in self.derived.dead.beyond(&before) {
+        for crash in self.derived.dead.new_since(&before) {
             let is_me = crash.name == self.own.name;
-            if !is_me && self.start.is_published() {
+            if !is_me && self.join.is_published() {
                 self.events.push(Event::Crashed {
                     name: crash.name.clone(),
                     incarnation: crash.incarnation,
@@ -133,10 +138,10 @@ impl State {
         let of_me = self
             .derived
             .dead
-            .of(&self.own.name, self.own.incarnation)
+            .declarations(&self.own.name, self.own.incarnation)
             .first()
             .cloned();
-        if let Some(crash) = of_me.filter(|_| self.start.is_published()) {
+        if let Some(crash) = of_me.filter(|_| self.join.is_published()) {
             self.raise_incarnation(now);
             self.plan.drop_proposal();
             self.events.push(Event::Died {
@@ -148,17 +153,18 @@ impl State {
             });
         }
         self.renew_if_accused(now);
-        self.note_size(now);
+        self.update_size_class(now);
         let before = &self.derived.timeline;
         // Until this node has published its membership entry, any entry with its name belongs to
         // another process.
         let timeline = if self.may_gossip() {
-            let (table, dead) = (&self.table, &self.derived.dead);
+            let table = &self.table;
+            let dead = &self.derived.dead;
             self.derived
-                .tracks
+                .histories
                 .timeline(before, table, dead, now.unix_ms)
         } else {
-            nobody(&self.own.name, before)
+            empty_timeline(&self.own.name, before)
         };
         if !timeline.is_same(before) {
             self.derived.timeline = Arc::new(timeline);
@@ -170,19 +176,20 @@ impl State {
     /// declaration is currently overruled. The declaration would become valid once the one that
     /// overrules it expires.
     fn renew_if_accused(&mut self, now: Now) {
-        let (name, incarnation) = (&self.own.name, self.own.incarnation);
-        let is_me = |one: &Arc<Crash>| one.name == *name && one.incarnation == incarnation;
+        let name = &self.own.name;
+        let incarnation = self.own.incarnation;
+        let is_me = |crash: &Arc<Crash>| crash.name == *name && crash.incarnation == incarnation;
         let is_accused = self.table.crashes().any(is_me);
-        if is_accused && self.start.is_published() {
+        if is_accused && self.join.is_published() {
             self.renew_incarnation(now);
-            self.derived.is_changed = false;
+            self.derived.needs_refresh = false;
         }
     }
 }
 
 /// A `Timeline` without members, so that no target has an owner. Reuses the first target assignment
 /// (`View`) of `before` if that has no members either.
-fn nobody(me: &Arc<str>, before: &Timeline) -> Timeline {
+fn empty_timeline(me: &Arc<str>, before: &Timeline) -> Timeline {
     let first = &before.views()[0].1;
     let is_nobody = first.members().is_empty();
     let view = if is_nobody {

@@ -21,7 +21,7 @@ pub enum Event {
     /// The incarnation was raised although the node did not die. The new value must be stored and
     /// passed to the failure detector.
     IncarnationRaised(u64),
-    /// This node founded a cluster, because no join address answered.
+    /// This node bootstrapped a cluster, because no join address responded.
     Founded(Founder),
     /// This node joined an existing cluster.
     Joined(Founder),
@@ -40,7 +40,7 @@ pub enum Event {
         /// How late the clock tick was.
         late_ms: u64,
     },
-    /// The node may scrape again after a pause: a peer has answered, or no peer is left or
+    /// The node may scrape again after a pause: a peer has responded, or no peer is left or
     /// reachable.
     GoOn,
     /// The cluster refuses this node, which must exit with this error.

@@ -4,7 +4,8 @@
 //! Each datagram carries the digest of its sender's table and one bit per member, in name order. A
 //! set bit means that the member has had a table with that digest. A node sets its own bit and
 //! merges the bits of datagrams whose digest it knows. So confirmations reach everybody in a few
-//! gossip rounds, and nobody has to ask all members.
+//! gossip rounds, and nobody has to ask all members. An *epoch* is the period in which the table
+//! has one digest.
 //!
 //! A node does not set its bit while the table holds a proposed change that reached it after the
 //! deadline for confirming.
@@ -31,9 +32,9 @@ pub(super) struct Confirmations {
 struct Epoch {
     digest: u64,
     /// The incarnation and version of this node's entry in this state of the membership table.
-    own: (u64, u64),
+    own_version: (u64, u64),
     /// The members in this state of the membership table, sorted by name.
-    roster: Arc<[MemberId]>,
+    members: Arc<[MemberId]>,
     bits: Vec<u8>,
 }
 
@@ -56,11 +57,11 @@ impl Confirmations {
     }
 
     /// Records that this node, at member index `me`, confirms the current membership table.
-    pub(super) fn follow(&mut self, me: usize) {
+    pub(super) fn confirm(&mut self, me: usize) {
         debug_assert!(
             self.epochs
                 .front()
-                .is_some_and(|epoch| me < epoch.roster.len()),
+                .is_some_and(|epoch| me < epoch.members.len()),
             "BUG: this node's index is beyond the list of members"
         );
         let bits = self.epochs.front_mut().map(|epoch| &mut epoch.bits);
@@ -74,7 +75,7 @@ impl Confirmations {
     }
 
     pub(super) fn check_invariants(&self) {
-        let fits = |epoch: &Epoch| epoch.bits.len() == epoch.roster.len().div_ceil(8);
+        let fits = |epoch: &Epoch| epoch.bits.len() == epoch.members.len().div_ceil(8);
         debug_assert!(
             self.epochs.iter().all(fits),
             "BUG: a confirmation bitmap does not have one bit per member"
@@ -96,22 +97,22 @@ impl Confirmations {
         }
         let epoch = Epoch {
             digest,
-            own,
-            roster,
+            own_version: own,
+            members: roster,
             bits,
         };
         self.epochs.push_front(epoch);
         self.epochs.truncate(EPOCHS_MAX);
     }
 
-    /// Merges the confirmation bitmap of a received datagram. Calls `follows` for each member that
-    /// newly confirms the table, with the incarnation and version that this node's entry had in
-    /// that table.
-    pub(super) fn learn(
+    /// Merges the confirmation bitmap of a received datagram. Calls `on_confirmed` for each member
+    /// that newly confirms the table, with the incarnation and version that this node's entry had
+    /// in that table.
+    pub(super) fn merge(
         &mut self,
         digest: u64,
         bits: &[u8],
-        mut follows: impl FnMut(&MemberId, (u64, u64)),
+        mut on_confirmed: impl FnMut(&MemberId, (u64, u64)),
     ) {
         let mut epochs = self.epochs.iter_mut();
         let epoch = epochs.find(|epoch| epoch.digest == digest);
@@ -122,8 +123,8 @@ impl Confirmations {
             let new = theirs & !*have;
             *have |= new;
             for bit in (0..8).filter(|bit| new >> bit & 1 == 1) {
-                if let Some(life) = epoch.roster.get(index * 8 + bit) {
-                    follows(life, epoch.own);
+                if let Some(member_id) = epoch.members.get(index * 8 + bit) {
+                    on_confirmed(member_id, epoch.own_version);
                 }
             }
         }
@@ -140,58 +141,60 @@ mod tests {
     }
 
     proptest! {
-        /// In whatever order datagrams arrive, a member counts as confirming only if it really had
-        /// the table. Once a node has heard from everyone, it knows of all confirmations.
-        #[test]
-        fn only_real_confirmations_spread(
-            count in 2usize..40,
-            steps in prop::collection::vec((any::<u16>(), any::<u16>(), any::<bool>()), 0..300),
-        ) {
-            let mut nodes: Vec<Confirmations> =
-                (0..count).map(|_| Confirmations::default()).collect();
-            let mut digests = vec![1u64; count];
-            for (index, node) in nodes.iter_mut().enumerate() {
-                node.begin_epoch(1, (1, 1), roster(count), Some(index));
-            }
-            for (from, to, is_change) in steps {
-                let (from, to) = (from as usize % count, to as usize % count);
-                if is_change && digests[from] == 1 && from != 0 {
-                    // The node's table changes after the deadline for confirming, so the node does
-                    // not confirm the new table.
-                    digests[from] = 2;
-                    nodes[from].begin_epoch(2, (1, 2), roster(count), None);
+            /// In whatever order datagrams arrive, a member counts as confirming only if it really
+            /// had the table. Once a node has heard from everyone, it knows of all confirmations.
+            #[test]
+            fn only_real_confirmations_spread(
+                count in 2usize..40,
+                steps in prop::collection::vec((any::<u16>(), any::<u16>(), any::<bool>()), 0..300),
+            ) {
+                let mut nodes: Vec<Confirmations> =
+                    (0..count).map(|_| Confirmations::default()).collect();
+                let mut digests = vec![1u64; count];
+                for (index, node) in nodes.iter_mut().enumerate() {
+                    node.begin_epoch(1, (1, 1), roster(count), Some(index));
                 }
-                let (digest, bits) = (nodes[from].digest().unwrap(), nodes[from].bits().to_vec());
-                nodes[to].learn(digest, &bits, |(name, _), own| {
-                    let who: usize = name[1..].parse().unwrap();
-                    assert!(own == (1, 1), "node {who} has not said so");
-                });
-            }
-            let mut known = vec![1; count];
-            for _ in 0..2 {
-                for from in 0..count {
-                    let bits = nodes[from].bits().to_vec();
+                for (from, to, is_change) in steps {
+                    let from = from as usize % count;
+    let to = to as usize % count;
+                    if is_change && digests[from] == 1 && from != 0 {
+                        // The node's table changes after the deadline for confirming, so the node
+                        // does not confirm the new table.
+                        digests[from] = 2;
+                        nodes[from].begin_epoch(2, (1, 2), roster(count), None);
+                    }
                     let digest = nodes[from].digest().unwrap();
-                    nodes[0].learn(digest, &bits, |_, _| {});
+    let bits = nodes[from].bits().to_vec();
+                    nodes[to].merge(digest, &bits, |(name, _), own| {
+                        let who: usize = name[1..].parse().unwrap();
+                        assert!(own == (1, 1), "node {who} has not said so");
+                    });
                 }
+                let mut known = vec![1; count];
+                for _ in 0..2 {
+                    for from in 0..count {
+                        let bits = nodes[from].bits().to_vec();
+                        let digest = nodes[from].digest().unwrap();
+                        nodes[0].merge(digest, &bits, |_, _| {});
+                    }
+                }
+                for (bit, known) in known.iter_mut().enumerate() {
+                    *known = nodes[0].bits()[bit / 8] >> (bit % 8) & 1;
+                }
+                let still = digests.iter().filter(|digest| **digest == 1).count();
+                prop_assert!(known.iter().filter(|bit| **bit == 1).count() >= still);
             }
-            for (bit, known) in known.iter_mut().enumerate() {
-                *known = nodes[0].bits()[bit / 8] >> (bit % 8) & 1;
-            }
-            let still = digests.iter().filter(|digest| **digest == 1).count();
-            prop_assert!(known.iter().filter(|bit| **bit == 1).count() >= still);
         }
-    }
 
     #[test]
     fn bits_of_another_table_are_ignored() {
         let mut followers = Confirmations::default();
         followers.begin_epoch(1, (1, 1), roster(20), Some(0));
         let never = |_: &MemberId, _| panic!("said something");
-        followers.learn(2, &[u8::MAX; 3], never);
-        followers.learn(1, &[u8::MAX; 2], never);
+        followers.merge(2, &[u8::MAX; 3], never);
+        followers.merge(1, &[u8::MAX; 2], never);
         let mut count = 0;
-        followers.learn(1, &[u8::MAX; 3], |_, _| count += 1);
+        followers.merge(1, &[u8::MAX; 3], |_, _| count += 1);
         assert_eq!(count, 19, "of the bits past the last member none");
     }
 }

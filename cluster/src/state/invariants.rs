@@ -9,7 +9,7 @@ use crate::now::Now;
 
 /// Facts about the past that only the invariant checks read.
 #[derive(Debug)]
-pub(super) struct History {
+pub(super) struct InvariantHistory {
     /// This node's incarnation at the last check.
     incarnation: u64,
     /// Whether the table has ever rejected an entry that this node wrote, because its
@@ -18,7 +18,7 @@ pub(super) struct History {
     has_rejected_write: bool,
 }
 
-impl History {
+impl InvariantHistory {
     pub(super) fn new(incarnation: u64) -> Self {
         Self {
             incarnation,
@@ -38,10 +38,11 @@ impl History {
 impl State {
     /// Checks the invariants that must hold whenever the state has finished processing an input.
     pub(super) fn check_invariants(&mut self) {
-        let (is_large, is_published) = (self.is_large(), self.start.is_published());
-        self.start.check_invariants();
+        let is_large = self.is_large();
+        let is_published = self.join.is_published();
+        self.join.check_invariants();
         self.derived.check_invariants(is_large, self.may_gossip());
-        self.spread.check_invariants(is_large, is_published);
+        self.gossip.check_invariants(is_large, is_published);
         self.quorum.check_invariants();
         let before = std::mem::replace(&mut self.history.incarnation, self.own.incarnation);
         debug_assert!(
@@ -64,18 +65,18 @@ impl State {
     fn check_own_entry(&self) {
         let own = self.table.member(&self.own.name);
         debug_assert!(
-            own.is_none_or(|own| own.incarnation <= self.own.incarnation),
+            own.is_none_or(|member| member.incarnation <= self.own.incarnation),
             "BUG: this node's membership entry has a higher incarnation than the node"
         );
         if self.history.has_rejected_write {
             return;
         }
         debug_assert!(
-            own.is_some_and(|own| own.gossip_address == self.own.gossip_address),
+            own.is_some_and(|member| member.gossip_address == self.own.gossip_address),
             "BUG: the published entry is not in the table"
         );
-        let current = own.filter(|own| own.incarnation == self.own.incarnation);
-        let next = current.and_then(|own| own.next.as_ref());
+        let current = own.filter(|member| member.incarnation == self.own.incarnation);
+        let next = current.and_then(|member| member.next.as_ref());
         debug_assert!(
             !self.plan.has_proposal() || next.is_some_and(|next| !next.is_agreed),
             "BUG: the pending proposal is missing from this node's membership entry"

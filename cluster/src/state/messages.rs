@@ -42,7 +42,7 @@ pub struct Cluster {
 impl Cluster {
     /// Whether this cluster survives a merge with `other`: the larger wins, then the older.
     pub fn is_before(&self, other: &Self) -> bool {
-        let rank = |one: &Self| (Reverse(one.size_class), one.founder);
+        let rank = |cluster: &Self| (Reverse(cluster.size_class), cluster.founder);
         rank(self) < rank(other)
     }
 }

@@ -42,7 +42,7 @@ use crate::timeline::Timeline;
 use core::net::SocketAddr;
 use derived::Derived;
 pub use events::{Death, Event, Refusal};
-use invariants::History;
+use invariants::InvariantHistory;
 pub use isolation::ForgetError;
 pub use messages::{Cluster, Crash, Delta, MemberVersion, Part, Side, Sketch, Summary, Wants};
 use pause::Pause;
@@ -51,8 +51,8 @@ use plan::Plan;
 use quorum::Quorum;
 use settle::Schedule;
 pub use snapshot::{MemberState, Snapshot};
-use spread::Spread;
-use start::Start;
+use spread::Gossip;
+use start::JoinState;
 use std::sync::Arc;
 use table::Table;
 
@@ -106,32 +106,32 @@ pub struct DesiredState {
 #[derive(Debug)]
 pub struct State {
     own: Own,
-    start: Start,
+    join: JoinState,
     table: Table,
     derived: Derived,
     peers: Peers,
     plan: Plan,
-    spread: Spread,
+    gossip: Gossip,
     quorum: Quorum,
     pause: Pause,
     clock: ClockWatch,
     schedule: Schedule,
-    history: History,
+    history: InvariantHistory,
     events: Vec<Event>,
 }
 
 /// A cluster with more members than this is "large": its nodes contact a random sample of members
 /// and rely on gossip, instead of asking every member.
-const SMALL_CLUSTER_MAX: usize = 33;
+const SMALL_CLUSTER_MEMBERS_MAX: usize = 33;
 /// The maximum number of concurrent table exchanges with peers.
 const EXCHANGES_MAX: usize = 32;
 /// The maximum number of concurrent table exchanges while a node of a large cluster checks whether
 /// it reaches a quorum.
 const QUORUM_EXCHANGES_MAX: usize = 64;
-/// An exchange that was not answered within this time is no longer counted as under way.
-const EXCHANGE_PATIENCE_MS: u64 = 1_000;
+/// An exchange without a response within this time is no longer counted as under way.
+const EXCHANGE_TIMEOUT_MS: u64 = 1_000;
 /// The retry interval for contacting a peer while this node is joining.
-const ASK_AGAIN_MS: u64 = 300;
+const JOIN_RETRY_MS: u64 = 300;
 
 impl State {
     /// Creates the state of a node that has not joined a cluster yet; see
@@ -139,13 +139,13 @@ impl State {
     pub fn new(own: Own, now: Now) -> Self {
         Self {
             derived: Derived::new(own.name.clone()),
-            history: History::new(own.incarnation),
+            history: InvariantHistory::new(own.incarnation),
             own,
-            start: Start::default(),
+            join: JoinState::default(),
             table: Table::default(),
             peers: Peers::default(),
             plan: Plan::default(),
-            spread: Spread::default(),
+            gossip: Gossip::default(),
             quorum: Quorum::default(),
             pause: Pause::default(),
             clock: ClockWatch::new(now),
@@ -167,12 +167,12 @@ impl State {
     /// The digest of the membership table, or 0 without a cluster. Every packet carries it, and
     /// peers whose digests differ start exchanging table entries.
     pub fn digest(&self) -> u64 {
-        self.digest_in(self.start.size_class())
+        self.digest_with_size_class(self.join.size_class())
     }
 
     /// The digest that the table would have with this `size_class` (the base-2 logarithm of the
     /// cluster's peak size).
-    fn digest_in(&self, size_class: u8) -> u64 {
+    fn digest_with_size_class(&self, size_class: u8) -> u64 {
         let founder = self.founder();
         founder.map_or(0, |founder| {
             let of_cluster = founder.id.wrapping_add(u64::from(size_class) << 1) | 1;
@@ -182,16 +182,16 @@ impl State {
 
     /// Whether extra gossip is due, because the table of a large cluster has just changed.
     pub fn is_spreading(&self, now: Now) -> bool {
-        self.spread.has_news(now) && self.is_large() && self.may_gossip()
+        self.gossip.has_recent_change(now) && self.is_large() && self.may_gossip()
     }
 
     fn is_large(&self) -> bool {
-        self.table.len() > SMALL_CLUSTER_MAX
+        self.table.len() > SMALL_CLUSTER_MEMBERS_MAX
     }
 
     /// Whether this node may gossip. It must first know that no other node has its name.
     pub fn may_gossip(&self) -> bool {
-        self.start.is_published() && !self.start.is_refused()
+        self.join.is_published() && !self.join.is_refused()
     }
 
     /// Records an authenticated datagram. `digest` is the digest of the sender's membership table,
@@ -209,14 +209,14 @@ impl State {
             return;
         };
         peer.record_contact(now);
-        self.learn_followers(digest, followers);
+        self.merge_confirmations(digest, followers);
     }
 
     /// Records that the failure detector reports a node as up.
     pub fn up(&mut self, name: &str, incarnation: u64, now: Now) {
         self.detect_pause(now);
         if let Some(peer) = self.peer(name, incarnation, now) {
-            peer.record_verdict(true, now);
+            peer.record_detector_report(true, now);
         }
         self.settle(now);
     }
@@ -225,7 +225,7 @@ impl State {
     pub fn down(&mut self, name: &str, incarnation: u64, now: Now) {
         self.detect_pause(now);
         if let Some(peer) = self.peer(name, incarnation, now) {
-            peer.record_verdict(false, now);
+            peer.record_detector_report(false, now);
             // While polling is on, the next tick is scheduled sooner.
             self.quorum.set_polling(true);
         }
@@ -249,21 +249,23 @@ impl State {
         let own = self.table.member(&self.own.name).cloned();
         // Update this node's entry only if it has the incarnation that was just replaced. An even
         // older entry is replaced by `rejoin_after_death` instead.
-        let is_it = |own: &Arc<Member>| self.start.is_published() && own.incarnation == former;
-        if let Some(own) = own.filter(is_it) {
+        let is_replaced =
+            |member: &Arc<Member>| self.join.is_published() && member.incarnation == former;
+        if let Some(own) = own.filter(is_replaced) {
             let member = Member {
                 incarnation: self.own.incarnation,
                 ..(*own).clone()
             };
-            self.write(member, now);
+            self.put_own_entry(member, now);
         }
     }
 
-    /// Records that every configured join address has answered or timed out. If no cluster was
-    /// found, this node founds one, unless a node with a lower name is also looking for a cluster.
+    /// Records that every configured join address has responded or timed out. If no cluster was
+    /// found, this node bootstraps one, unless a node with a lower name is also looking for a
+    /// cluster.
     pub fn join_round_over(&mut self, now: Now) {
         self.detect_pause(now);
-        self.start.end_round();
+        self.join.end_round();
         self.settle(now);
     }
 
@@ -277,11 +279,12 @@ impl State {
     /// Does the work that is due at `next_due_ms`.
     pub fn tick(&mut self, now: Now) {
         self.detect_pause(now);
-        if self.schedule.take_tidy_turn(now) {
-            self.table.forget(&self.own.name, now.unix_ms);
+        if self.schedule.take_cleanup_due(now) {
+            self.table.remove_expired(&self.own.name, now.unix_ms);
             self.table.check_invariants();
             let table = &self.table;
-            self.peers.forget(|name| table.member(name).is_some(), now);
+            self.peers
+                .remove_expired(|name| table.member(name).is_some(), now);
             // Recompute the timeline of target owners, so that its expired history is dropped too.
             self.derived.mark_changed();
         }
@@ -298,17 +301,17 @@ impl State {
     /// its retry interval.
     pub fn to_exchange_with(&mut self, now: Now) -> Vec<(Arc<str>, SocketAddr)> {
         let mut to_ask = Vec::new();
-        if self.quorum.take_poll_turn(self.is_large(), now) {
-            to_ask = self.to_ask_for_quorum(now);
+        if self.quorum.take_poll_due(self.is_large(), now) {
+            to_ask = self.peers_to_poll(now);
         }
-        to_ask.extend(self.ask_for_plan(now));
+        to_ask.extend(self.peers_to_notify(now));
         for (name, address) in self.peers_to_contact(now) {
             let peer = self.peers.get(&name);
-            if peer.is_none_or(|peer| peer.may_be_asked(ASK_AGAIN_MS, now)) {
+            if peer.is_none_or(|peer| peer.is_retry_due(JOIN_RETRY_MS, now)) {
                 to_ask.push((name, address));
             }
         }
-        let under_way = |(_, peer): &(_, &Peer)| peer.is_being_asked(EXCHANGE_PATIENCE_MS, now);
+        let under_way = |(_, peer): &(_, &Peer)| peer.has_pending_request(EXCHANGE_TIMEOUT_MS, now);
         let most = match self.quorum.is_polling() && self.is_large() {
             true => QUORUM_EXCHANGES_MAX,
             false => EXCHANGES_MAX,
@@ -319,11 +322,11 @@ impl State {
         let mut free = most.saturating_sub(self.peers.iter().filter(under_way).count());
         to_ask.retain(|(name, _)| {
             let peer = self.peers.entry(name, now);
-            let is_new = free > 0 && peer.asked_ms != Some(now.monotonic_ms);
+            let is_new = free > 0 && peer.requested_ms != Some(now.monotonic_ms);
             if is_new {
                 free -= 1;
-                peer.asked_ms = Some(now.monotonic_ms);
-                peer.unanswered_ms.get_or_insert(now.monotonic_ms);
+                peer.requested_ms = Some(now.monotonic_ms);
+                peer.unanswered_since_ms.get_or_insert(now.monotonic_ms);
             }
             is_new
         });
@@ -338,7 +341,7 @@ impl State {
     /// Whether the timeline of target owners lags behind the membership table, because a large
     /// cluster batches changes.
     pub fn is_timeline_stale(&self) -> bool {
-        self.derived.is_stale()
+        self.derived.has_batched_changes()
     }
 
     /// Returns the events since the last call.
@@ -352,17 +355,20 @@ impl State {
         if *name == *self.own.name || !is_incarnation(incarnation, now.unix_ms) {
             return None;
         }
-        self.peers.present(name, incarnation, now)
+        self.peers.at_incarnation(name, incarnation, now)
     }
 
     fn is_member_scraping(&self, now: Now) -> bool {
         let own = self.table.member(&self.own.name);
-        let scrapes = |own: &Arc<Member>| own.stage_at(now.unix_ms).is_active && !self.is_dead(own);
-        self.start.is_published() && own.is_some_and(scrapes)
+        let scrapes =
+            |member: &Arc<Member>| member.stage_at(now.unix_ms).is_active && !self.is_dead(member);
+        self.join.is_published() && own.is_some_and(scrapes)
     }
 
     fn is_dead(&self, member: &Member) -> bool {
         let dead = self.derived.dead();
-        !dead.of(&member.name, member.incarnation).is_empty()
+        !dead
+            .declarations(&member.name, member.incarnation)
+            .is_empty()
     }
 }

@@ -7,7 +7,7 @@
 
 mod poll;
 
-use super::lead::{self, Others, SKEW_MS_MAX};
+use super::lead::{self, Confirmers, SKEW_MS_MAX};
 use super::peers::Peer;
 use super::{DesiredState, Event, State};
 use crate::limits::{HEAVY_MAX, JOBS_MAX};
@@ -20,20 +20,21 @@ use std::sync::Arc;
 /// A safety margin: members stop confirming a proposal this long before the proposer stops
 /// accepting confirmations. The margin is capped at a fifth of the time between the proposal and
 /// its taking effect.
-const IN_TIME_MS: i64 = 400;
+const CONFIRM_MARGIN_MS: i64 = 400;
 /// Once a change has been in force this long, this node's member entry is rewritten without the
 /// state that preceded the change.
-const FOLD_MS: i64 = 10_000;
+const COMPACT_AFTER_MS: i64 = 10_000;
 /// An inactive node rewrites its entry this often, so that it does not expire.
-const RENEW_MS: i64 = super::table::KEEP_MS / 2;
+const RENEW_MS: i64 = super::table::RETENTION_MS / 2;
 /// The base length of a round: the period in which a large cluster batches proposals.
 const ROUND_MS_MIN: u64 = 1_800;
 /// The time added for each member to a round, the period in which a large cluster batches
 /// proposals.
 const ROUND_MS_PER_NODE: u64 = 5;
 
-/// In a cluster without owners, a change is agreed only once one in so many of the live members has
-/// proposed one, or after this long. The first few would otherwise own every target.
+/// In a cluster where no member owns targets yet, a change is agreed only once one in this many
+/// live members has proposed to join, or after `FIRST_OWNERS_MS_MAX`. Otherwise the first few
+/// members would own every target.
 const MEMBERS_PER_FIRST_OWNER: usize = 5;
 const FIRST_OWNERS_MS_MAX: u64 = 30_000;
 
@@ -41,17 +42,18 @@ const FIRST_OWNERS_MS_MAX: u64 = 30_000;
 #[derive(Debug, Default)]
 pub(super) struct Plan {
     desired: Option<DesiredState>,
-    /// See `HeavyTarget::LAYOUT`.
+    /// The pseudo-target that announces this node's layout in its list of heavy targets; see
+    /// `HeavyTarget::LAYOUT`.
     layout: Option<HeavyTarget>,
     proposal: Option<Proposal>,
     /// When the engine became ready to scrape; monotonic.
     ready_since_ms: Option<u64>,
     /// When the desired state began to differ from the published one; monotonic.
-    wanted_ms: Option<u64>,
+    differs_since_ms: Option<u64>,
     /// When this node's entry was last written; monotonic.
     written_ms: u64,
     /// The job settings that this node or its previous incarnation last published.
-    had_jobs: Arc<[JobVersion]>,
+    published_jobs: Arc<[JobVersion]>,
     polling: Polling,
 }
 
@@ -74,10 +76,10 @@ impl Plan {
         let layout = desired
             .jobs
             .last()
-            .filter(|it| it.job == HeavyTarget::LAYOUT);
-        self.layout = layout.map(|it| HeavyTarget {
-            key: it.config_hash,
-            job: it.job,
+            .filter(|job| job.job == HeavyTarget::LAYOUT);
+        self.layout = layout.map(|version| HeavyTarget {
+            key: version.config_hash,
+            job: version.job,
             ..HeavyTarget::budget(0)
         });
         if self.layout.is_some() {
@@ -97,24 +99,25 @@ impl Plan {
         self.desired = Some(desired);
     }
 
-    /// `costs_to_publish`, with the present layout.
-    fn heavy(&self, desired: &DesiredState, before: &Stage) -> Arc<[HeavyTarget]> {
+    /// The list of heavy targets to publish: the result of `costs_to_publish`, with its layout
+    /// entry replaced by the current one.
+    fn heavy_targets(&self, desired: &DesiredState, before: &Stage) -> Arc<[HeavyTarget]> {
         let costs = costs_to_publish(desired, before);
         let mut all = Vec::from_iter(without_layout(&costs).copied());
         if let Some(layout) = self.layout.filter(|_| all.len() < HEAVY_MAX) {
-            all.insert(all.partition_point(|one| *one < layout), layout);
+            all.insert(all.partition_point(|target| *target < layout), layout);
         }
         all.into()
     }
 
     /// Whether a change is waiting to be proposed or confirmed.
     pub(super) fn is_pending(&self) -> bool {
-        self.proposal.is_some() || self.wanted_ms.is_some()
+        self.proposal.is_some() || self.differs_since_ms.is_some()
     }
 
     /// How long a change has been waiting to be proposed. The first call begins the wait.
     pub(super) fn wait_to_propose_ms(&mut self, now: Now) -> u64 {
-        let wanted_ms = *self.wanted_ms.get_or_insert(now.monotonic_ms);
+        let wanted_ms = *self.differs_since_ms.get_or_insert(now.monotonic_ms);
         now.monotonic_ms.saturating_sub(wanted_ms)
     }
 
@@ -130,7 +133,7 @@ impl Plan {
     /// Remembers the previous incarnation's job settings, so that unchanged settings keep the time
     /// at which they were first used.
     pub(super) fn inherit_jobs(&mut self, jobs: Arc<[JobVersion]>) {
-        self.had_jobs = jobs;
+        self.published_jobs = jobs;
     }
 
     pub(super) fn note_written(&mut self, now: Now) {
@@ -140,17 +143,18 @@ impl Plan {
 
 /// Whether this node may confirm a member's entry. It may not if the entry proposes a change so
 /// close to its start that the news of the agreement could arrive after the change takes effect.
-pub(super) fn is_in_time(member: &Member, now: Now) -> bool {
-    let asked = member.next.as_ref().filter(|next| !next.is_agreed);
-    asked.is_none_or(|next| {
+pub(super) fn may_confirm(member: &Member, now: Now) -> bool {
+    let proposed = member.next.as_ref().filter(|next| !next.is_agreed);
+    proposed.is_none_or(|next| {
         let lead_ms = lead_ms_of(next);
-        let left_ms = lead::agreement_ms(lead_ms) + IN_TIME_MS.min(lead_ms / 5);
+        let left_ms = lead::agreement_ms(lead_ms) + CONFIRM_MARGIN_MS.min(lead_ms / 5);
         now.unix_ms <= next.stage.from_ms.saturating_sub(left_ms)
     })
 }
 
 fn without_layout(all: &[HeavyTarget]) -> impl Iterator<Item = &HeavyTarget> {
-    all.iter().filter(|one| one.job != HeavyTarget::LAYOUT)
+    all.iter()
+        .filter(|target| target.job != HeavyTarget::LAYOUT)
 }
 
 fn same_settings(a: &[JobVersion], b: &[JobVersion]) -> bool {
@@ -158,17 +162,17 @@ fn same_settings(a: &[JobVersion], b: &[JobVersion]) -> bool {
     a.len() == b.len() && a.iter().zip(b).all(|(a, b)| settings(a) == settings(b))
 }
 
-/// The target costs and load figures to publish. A restarted node knows only its budget (its limit
+/// The target costs and load stats to publish. A restarted node knows only its budget (its limit
 /// in samples per second), and keeps the rest of its previous report.
 fn costs_to_publish(desired: &DesiredState, before: &Stage) -> Arc<[HeavyTarget]> {
     let Some(heavy) = &desired.heavy else {
         return before.heavy.clone();
     };
-    let is_budget = |one: &&HeavyTarget| one.job == HeavyTarget::BUDGET;
-    if heavy.is_empty() || !heavy.iter().all(|one| is_budget(&one)) {
+    let is_budget = |target: &&HeavyTarget| target.job == HeavyTarget::BUDGET;
+    if heavy.is_empty() || !heavy.iter().all(|target| is_budget(&target)) {
         return heavy.clone();
     }
-    let others = before.heavy.iter().filter(|one| !is_budget(one));
+    let others = before.heavy.iter().filter(|target| !is_budget(target));
     let mut all: Vec<HeavyTarget> = others.chain(heavy.iter()).copied().collect();
     all.sort();
     all.into()
@@ -193,11 +197,11 @@ fn lead_ms_of(next: &Planned) -> i64 {
 
 /// If the member's proposal arrived too late for this node to confirm, returns how long the member
 /// may still accept confirmations.
-pub(super) fn open_ms_of_late(member: &Member, now: Now) -> Option<u64> {
-    let next = member.next.as_ref().filter(|_| !is_in_time(member, now))?;
+pub(super) fn late_proposal_open_ms(member: &Member, now: Now) -> Option<u64> {
+    let next = member.next.as_ref().filter(|_| !may_confirm(member, now))?;
     // The proposer gives up after at most half of the time between the proposal and its taking
     // effect. Rounding the start time up may have added up to `grid_ms` to that time.
-    let open_ms = lead_ms_of(next).saturating_add(lead::OF_MEMBERS.grid_ms) / 2;
+    let open_ms = lead_ms_of(next).saturating_add(lead::MEMBERSHIP_CHANGE.grid_ms) / 2;
     Some(open_ms.clamp(0, 2 * SKEW_MS_MAX) as u64)
 }
 
@@ -215,12 +219,12 @@ impl State {
             return;
         }
         let own = self.table.member(&self.own.name).cloned();
-        let Some(own) = own.filter(|own| own.incarnation == self.own.incarnation) else {
+        let Some(own) = own.filter(|member| member.incarnation == self.own.incarnation) else {
             return;
         };
-        let asked = own.next.as_ref().filter(|next| !next.is_agreed);
-        if let Some(asked) = asked {
-            self.agree_or_retry(&own, asked, now);
+        let proposed = own.next.as_ref().filter(|next| !next.is_agreed);
+        if let Some(proposed) = proposed {
+            self.agree_or_retry(&own, proposed, now);
             return;
         }
         let in_force = own.next.as_ref().filter(|n| n.stage.from_ms <= now.unix_ms);
@@ -228,22 +232,24 @@ impl State {
             return;
         }
         let stage = own.stage_at(now.unix_ms);
-        let wanted = self.wanted(stage, now);
+        let wanted = self.desired_change(stage, now);
         if wanted.is_none() {
-            self.plan.wanted_ms = None;
+            self.plan.differs_since_ms = None;
         }
         if let Some(wanted) = wanted {
             if let Some(from_ms) = self.time_to_propose(now) {
-                self.propose(stage.clone(), (wanted, from_ms), None, now);
+                self.propose(stage.clone(), wanted, from_ms, None, now);
             }
-        } else if in_force.is_some_and(|n| n.stage.from_ms.saturating_add(FOLD_MS) <= now.unix_ms) {
-            self.write_own(stage.clone(), None, now);
+        } else if in_force
+            .is_some_and(|n| n.stage.from_ms.saturating_add(COMPACT_AFTER_MS) <= now.unix_ms)
+        {
+            self.write_own_entry(stage.clone(), None, now);
         } else if in_force.is_none()
             && !stage.is_active
             && stage.from_ms.saturating_add(RENEW_MS) <= now.unix_ms
         {
             let from_ms = now.unix_ms;
-            self.write_own(
+            self.write_own_entry(
                 Stage {
                     from_ms,
                     ..stage.clone()
@@ -255,14 +261,14 @@ impl State {
     }
 
     /// The desired state, if it differs from the published state in `stage`.
-    fn wanted(&mut self, stage: &Stage, now: Now) -> Option<DesiredState> {
+    fn desired_change(&mut self, stage: &Stage, now: Now) -> Option<DesiredState> {
         let desired = self.plan.desired.clone()?;
-        let may_start = stage.is_active || desired.is_active && self.is_size_met(now);
+        let may_start = stage.is_active || desired.is_active && self.has_min_size(now);
         let is_same = if desired.is_active && may_start {
             stage.is_active
                 && stage.weight == desired.weight
                 && same_settings(&stage.jobs, &desired.jobs)
-                && stage.heavy == self.plan.heavy(&desired, stage)
+                && stage.heavy == self.plan.heavy_targets(&desired, stage)
         } else {
             !stage.is_active
         };
@@ -281,7 +287,7 @@ impl State {
                 *since_ms = version.since_ms.min(*since_ms);
             }
         };
-        self.plan.had_jobs.iter().for_each(&mut note);
+        self.plan.published_jobs.iter().for_each(&mut note);
         for member in self.table.members() {
             let next = member.next.as_ref().map(|next| &next.stage);
             let stages = next.into_iter().chain([&member.now]);
@@ -294,12 +300,12 @@ impl State {
                 ..*version
             }
         };
-        self.plan.had_jobs = jobs.iter().map(since).collect();
-        self.plan.had_jobs.clone()
+        self.plan.published_jobs = jobs.iter().map(since).collect();
+        self.plan.published_jobs.clone()
     }
 
     /// Whether the cluster has reached `wait_for_size`, or the wait has timed out.
-    fn is_size_met(&mut self, now: Now) -> bool {
+    fn has_min_size(&mut self, now: Now) -> bool {
         let since_ms = *self.plan.ready_since_ms.get_or_insert(now.monotonic_ms);
         let waited_ms = now.monotonic_ms.saturating_sub(since_ms);
         let timeout_ms = self.own.wait_timeout_ms;
@@ -317,7 +323,8 @@ impl State {
     fn propose(
         &mut self,
         before: Stage,
-        (desired, least_ms): (DesiredState, i64),
+        desired: DesiredState,
+        least_ms: i64,
         failed: Option<Proposal>,
         now: Now,
     ) {
@@ -326,12 +333,12 @@ impl State {
             is_active: desired.is_active,
             weight: desired.weight,
             jobs: self.backdate_jobs(&desired.jobs),
-            heavy: self.plan.heavy(&desired, &before),
+            heavy: self.plan.heavy_targets(&desired, &before),
         };
-        self.plan.wanted_ms = None;
+        self.plan.differs_since_ms = None;
         let proposed_ms = now.unix_ms;
-        let others = self.others(now).count();
-        let is_alone = others == 0 && !self.pause.may_hide_peers(now);
+        let others = self.confirmers(now).count();
+        let is_alone = others == 0 && !self.pause.may_have_missed_joins(now);
         // A change that needs no other member's confirmation is agreed at once, unless this node
         // has lost the quorum: then it must not act as if it were the only member.
         if is_alone && !self.quorum.is_isolated() && !self.may_have_rival(now) {
@@ -341,14 +348,14 @@ impl State {
                 is_agreed: true,
                 proposed_ms,
             };
-            self.write_own(before, Some(next), now);
+            self.write_own_entry(before, Some(next), now);
             self.plan.proposal = None;
             let after_ms = failed.map_or(0, |f| now.monotonic_ms.saturating_sub(f.first_ms));
             self.events.push(Event::Agreed { from_ms, after_ms });
             return;
         }
         let failures = failed.as_ref().map_or(0, |failed| {
-            failed.failures + u32::from(!self.lacks_first_owners(failed.first_ms, now))
+            failed.failures + u32::from(!self.awaits_first_owners(failed.first_ms, now))
         });
         let is_of_jobs = before.is_active
             && stage.is_active
@@ -357,10 +364,10 @@ impl State {
             && !self.is_large()
             && !self.has_heavy_target(&changed_jobs(&before.jobs, &stage.jobs));
         let lead = match is_of_jobs {
-            true => lead::OF_JOBS,
-            false => lead::OF_MEMBERS,
+            true => lead::JOB_CHANGE,
+            false => lead::MEMBERSHIP_CHANGE,
         };
-        let lead_ms = lead.ms(self.reach(others, now), failures);
+        let lead_ms = lead.ms(self.confirmer_stats(others, now), failures);
         let earliest_ms = now.unix_ms.saturating_add(lead_ms);
         let from_ms = earliest_ms
             .div_euclid(lead.grid_ms)
@@ -380,7 +387,7 @@ impl State {
             is_agreed: false,
             proposed_ms,
         };
-        self.write_own(before, Some(next), now);
+        self.write_own_entry(before, Some(next), now);
         self.plan.proposal = Some(Proposal {
             first_ms: failed.map_or(now.monotonic_ms, |failed| failed.first_ms),
             lead_ms,
@@ -397,16 +404,16 @@ impl State {
             let next = member.next.as_ref().map(|next| &next.stage);
             next.into_iter().chain([&member.now])
         });
-        let is_one = |target: &HeavyTarget| jobs.contains(&target.job);
-        stages.any(|stage| stage.heavy.iter().any(is_one))
+        let is_of_changed_job = |target: &HeavyTarget| jobs.contains(&target.job);
+        stages.any(|stage| stage.heavy.iter().any(is_of_changed_job))
     }
 
     /// The worst round trip time and clock skew among the members that have to confirm a change.
-    fn reach(&self, count: usize, now: Now) -> Others {
-        let peers = || self.others(now).filter_map(|o| self.peers.get(&o.name));
+    fn confirmer_stats(&self, count: usize, now: Now) -> Confirmers {
+        let peers = || self.confirmers(now).filter_map(|o| self.peers.get(&o.name));
         let skews = peers().filter_map(|peer| peer.skew_ms);
         let round_trips = peers().filter_map(|peer| peer.round_trip_ms);
-        Others {
+        Confirmers {
             count,
             round_trip_ms: round_trips.max().unwrap_or(0),
             skew_ms: skews.map(i64::saturating_abs).max().unwrap_or(0),
@@ -415,42 +422,46 @@ impl State {
 
     /// Marks the proposal as agreed once all members have confirmed it. If its deadline passes
     /// first, proposes it again.
-    fn agree_or_retry(&mut self, own: &Member, asked: &Planned, now: Now) {
+    fn agree_or_retry(&mut self, own: &Member, proposed: &Planned, now: Now) {
         let proposal = self.plan.proposal.as_ref();
-        let Some((first_ms, lead_ms)) = proposal.map(|one| (one.first_ms, one.lead_ms)) else {
-            self.write_own(own.now.clone(), None, now);
+        let Some((first_ms, lead_ms)) =
+            proposal.map(|proposal| (proposal.first_ms, proposal.lead_ms))
+        else {
+            self.write_own_entry(own.now.clone(), None, now);
             return;
         };
         // A node that has no targets stops at once, so its join must not take effect afterwards.
-        if !own.now.is_active && self.plan.desired().is_some_and(|it| !it.is_active) {
+        if !own.now.is_active && self.plan.desired().is_some_and(|state| !state.is_active) {
             self.plan.drop_proposal();
-            return self.write_own(own.now.clone(), None, now);
+            return self.write_own_entry(own.now.clone(), None, now);
         }
-        let from_ms = asked.stage.from_ms;
+        let from_ms = proposed.stage.from_ms;
         let is_late = now.unix_ms > from_ms.saturating_sub(lead::agreement_ms(lead_ms));
         let entry = (own.incarnation, own.version);
         if is_late {
-            self.plan.wanted_ms.get_or_insert(self.plan.written_ms);
+            self.plan
+                .differs_since_ms
+                .get_or_insert(self.plan.written_ms);
             let Some(least_ms) = self.time_to_propose(now) else {
                 return;
             };
             let failed = self.plan.proposal.take();
-            match self.wanted(&own.now, now) {
-                Some(desired) => self.propose(own.now.clone(), (desired, least_ms), failed, now),
-                None => self.write_own(own.now.clone(), None, now),
+            match self.desired_change(&own.now, now) {
+                Some(desired) => self.propose(own.now.clone(), desired, least_ms, failed, now),
+                None => self.write_own_entry(own.now.clone(), None, now),
             }
         } else if !self.quorum.is_isolated()
-            && self.is_known_to_all(entry, now)
-            && !self.lacks_first_owners(first_ms, now)
+            && self.is_confirmed_by_all(entry, now)
+            && !self.awaits_first_owners(first_ms, now)
         {
             let after_ms = now.monotonic_ms.saturating_sub(first_ms);
             let agreed = Planned {
                 is_agreed: true,
-                proposed_ms: asked.proposed_ms,
-                stage: asked.stage.clone(),
+                proposed_ms: proposed.proposed_ms,
+                stage: proposed.stage.clone(),
             };
             self.plan.proposal = None;
-            self.write_own(own.now.clone(), Some(agreed), now);
+            self.write_own_entry(own.now.clone(), Some(agreed), now);
             // Tell the peers at once that the change is agreed, even those that were just
             // contacted.
             self.peers.reset_retries();
@@ -458,8 +469,9 @@ impl State {
         }
     }
 
-    /// Whether a proposal that was first made at `first_ms` still waits for more of them.
-    fn lacks_first_owners(&self, first_ms: u64, now: Now) -> bool {
+    /// Whether a proposal that was first made at `first_ms` must wait for more members to propose
+    /// joining; see `MEMBERS_PER_FIRST_OWNER`.
+    fn awaits_first_owners(&self, first_ms: u64, now: Now) -> bool {
         let living = || self.table.members().filter(|member| !self.is_dead(member));
         let is_owner = |member: &Arc<Member>| {
             member.stage_at(i64::MAX).is_active || member.stage_at(now.unix_ms).is_active
@@ -476,33 +488,33 @@ impl State {
     }
 
     /// Writes the next version of this node's entry.
-    fn write_own(&mut self, stage: Stage, next: Option<Planned>, now: Now) {
+    fn write_own_entry(&mut self, stage: Stage, next: Option<Planned>, now: Now) {
         let version = self
             .table
             .member(&self.own.name)
-            .map_or(0, |own| own.version);
+            .map_or(0, |member| member.version);
         let member = Member {
             version: version.saturating_add(1),
             now: stage,
             next,
-            ..self.inactive(now)
+            ..self.inactive_entry(now)
         };
-        self.write(member, now);
+        self.put_own_entry(member, now);
     }
 
     /// The members that must learn of a change before it takes effect: all that are not dead and
     /// that scrape, will scrape, or could start to.
-    fn others(&self, now: Now) -> impl Iterator<Item = &Arc<Member>> {
+    fn confirmers(&self, now: Now) -> impl Iterator<Item = &Arc<Member>> {
         self.table
             .members()
-            .filter(move |member| self.has_to_know(member, now))
+            .filter(move |member| self.must_confirm(member, now))
     }
 
-    fn has_to_know(&self, member: &Member, now: Now) -> bool {
+    fn must_confirm(&self, member: &Member, now: Now) -> bool {
         let peer = self.peers.get(&member.name);
         // An inactive node is never declared dead. If it vanishes while joining, it must not block
         // the changes of others.
-        let is_gone = || peer.is_some_and(|peer| peer.has_verdict && !peer.is_up);
+        let is_gone = || peer.is_some_and(|peer| peer.has_detector_report && !peer.is_up);
         let is_coming = member.next.as_ref().is_some_and(|next| {
             let may_be_agreed = || next.stage.from_ms > now.unix_ms && !is_gone();
             next.stage.is_active && (next.is_agreed || may_be_agreed())

@@ -8,11 +8,11 @@ use crate::now::Now;
 const BUSY_TICK_MS: u64 = 50;
 /// The tick interval while something is pending in a large cluster, where each tick visits many
 /// members.
-const BUSY_TICK_OF_MANY_MS: u64 = 200;
+const LARGE_CLUSTER_BUSY_TICK_MS: u64 = 200;
 /// The tick interval when idle. A late tick reveals a pause of the process.
 const TICK_MS: u64 = 500;
 /// The interval at which expired entries are removed.
-const TIDY_MS: u64 = 10_000;
+const CLEANUP_INTERVAL_MS: u64 = 10_000;
 
 /// When periodic work is due, on the monotonic clock.
 #[derive(Debug)]
@@ -20,14 +20,14 @@ pub(super) struct Schedule {
     /// The time of the next tick.
     due_ms: u64,
     /// When expired entries are next removed.
-    tidy_ms: u64,
+    next_cleanup_ms: u64,
 }
 
 impl Schedule {
     pub(super) fn new(now: Now) -> Self {
         Self {
             due_ms: now.monotonic_ms,
-            tidy_ms: now.monotonic_ms.saturating_add(TIDY_MS),
+            next_cleanup_ms: now.monotonic_ms.saturating_add(CLEANUP_INTERVAL_MS),
         }
     }
 
@@ -44,10 +44,10 @@ impl Schedule {
     }
 
     /// Whether expired table entries are to be removed now. If so, schedules the next removal.
-    pub(super) fn take_tidy_turn(&mut self, now: Now) -> bool {
-        let is_due = now.monotonic_ms >= self.tidy_ms;
+    pub(super) fn take_cleanup_due(&mut self, now: Now) -> bool {
+        let is_due = now.monotonic_ms >= self.next_cleanup_ms;
         if is_due {
-            self.tidy_ms = now.monotonic_ms.saturating_add(TIDY_MS);
+            self.next_cleanup_ms = now.monotonic_ms.saturating_add(CLEANUP_INTERVAL_MS);
         }
         is_due
     }
@@ -77,7 +77,7 @@ impl State {
     pub(super) fn settle_all(&mut self, is_tick: bool, now: Now) {
         self.refresh(now);
         self.rejoin_after_death(now);
-        self.start_step(now);
+        self.advance_join(now);
         self.refresh(now);
         if is_tick {
             let is_polling = self.detect_crashes(now);
@@ -88,13 +88,13 @@ impl State {
         }
         self.begin_epoch(now);
         let is_busy = self.plan.is_pending()
-            || !self.start.is_published()
-            || self.is_ahead(now)
+            || !self.join.is_published()
+            || self.has_upcoming_change(now)
             || self.quorum.is_polling()
-            || self.derived.is_stale();
+            || self.derived.has_batched_changes();
         let wait_ms = match (is_busy, self.is_large()) {
             (true, false) => BUSY_TICK_MS,
-            (true, true) => BUSY_TICK_OF_MANY_MS,
+            (true, true) => LARGE_CLUSTER_BUSY_TICK_MS,
             (false, _) => TICK_MS,
         };
         self.schedule.tick_within(wait_ms, is_tick, now);
@@ -105,9 +105,9 @@ impl State {
 
     /// Whether this node has an agreed change that is not yet in force, which all members must
     /// learn of in time.
-    fn is_ahead(&self, now: Now) -> bool {
+    fn has_upcoming_change(&self, now: Now) -> bool {
         let own = self.table.member(&self.own.name);
-        let next = own.and_then(|own| own.next.as_ref());
+        let next = own.and_then(|member| member.next.as_ref());
         next.is_some_and(|next| next.is_agreed && next.stage.from_ms > now.unix_ms)
     }
 }

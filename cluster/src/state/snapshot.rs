@@ -20,7 +20,7 @@ pub struct Snapshot {
     pub digest: u64,
     /// Whether this node reaches too few members to declare any dead.
     pub is_isolated: bool,
-    /// Whether this node was paused and is waiting for a peer to answer.
+    /// Whether this node was paused and is waiting for a peer to respond.
     pub is_standing_still: bool,
     /// Why this node is not scraping yet; `None` if it is scraping or leaving.
     pub waits_for: Option<WaitsFor>,
@@ -34,7 +34,7 @@ pub struct Snapshot {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "snake_case")]
 pub enum WaitsFor {
-    /// Other nodes have to answer.
+    /// Other nodes have to respond.
     Cluster,
     /// Service discovery has to return its first results.
     Discovery,
@@ -74,7 +74,7 @@ pub enum MemberState {
     Leaving,
     /// The member has left gracefully.
     Left,
-    /// The member does not answer, but has not been declared dead.
+    /// The member does not respond, but has not been declared dead.
     Suspect,
     /// The member was declared dead.
     Dead,
@@ -109,7 +109,10 @@ impl State {
     pub fn snapshot(&self, now: Now) -> Snapshot {
         let members = self.table.members();
         let is_valid = |crash: &Arc<Crash>| {
-            let valid = self.derived.dead().of(&crash.name, crash.incarnation);
+            let valid = self
+                .derived
+                .dead()
+                .declarations(&crash.name, crash.incarnation);
             valid.iter().any(|other| other == crash)
         };
         let mut crashes: Vec<CrashStatus> = self
@@ -138,15 +141,15 @@ impl State {
         let is_me = member.name == self.own.name;
         let peer = self.peers.get(&member.name);
         let own = self.table.member(&self.own.name);
-        let entry = own.map(|own| (own.incarnation, own.version));
+        let entry = own.map(|member| (member.incarnation, member.version));
         MemberStatus {
             member: member.clone(),
             state: self.member_state(member, now),
-            last_contact_ms: peer.and_then(|peer| peer.contact).map(|at| at.unix_ms),
+            last_contact_ms: peer.and_then(|peer| peer.last_contact).map(|at| at.unix_ms),
             skew_ms: peer.and_then(|peer| peer.skew_ms),
             round_trip_ms: peer.and_then(|peer| peer.round_trip_ms),
             is_up_to_date: is_me
-                || peer.is_some_and(|peer| entry.is_some_and(|entry| peer.has_seen(entry))),
+                || peer.is_some_and(|peer| entry.is_some_and(|entry| peer.has_confirmed(entry))),
         }
     }
 
@@ -157,7 +160,7 @@ impl State {
         let is_down = self
             .peers
             .get(&member.name)
-            .is_some_and(|p| p.has_verdict && !p.is_up);
+            .is_some_and(|p| p.has_detector_report && !p.is_up);
         let is_down =
             is_down || self.quorum.is_isolated() && is_active && self.is_silent(member, now);
         if self.is_dead(member) {
@@ -182,13 +185,14 @@ impl State {
     }
 
     fn waits_for(&self, now: Now) -> Option<WaitsFor> {
-        if !self.start.is_published() && self.founder().is_none() {
+        if !self.join.is_published() && self.founder().is_none() {
             return Some(WaitsFor::Cluster);
         }
         let own = self.table.member(&self.own.name);
-        let own = own.filter(|_| self.start.is_published());
-        let is_dead = self.start.is_waiting_to_rejoin() || own.is_some_and(|own| self.is_dead(own));
-        if !is_dead && own.is_some_and(|own| own.stage_at(now.unix_ms).is_active) {
+        let own = own.filter(|_| self.join.is_published());
+        let is_dead =
+            self.join.is_waiting_to_rejoin() || own.is_some_and(|member| self.is_dead(member));
+        if !is_dead && own.is_some_and(|member| member.stage_at(now.unix_ms).is_active) {
             return None;
         }
         match self.plan.desired() {
@@ -197,7 +201,7 @@ impl State {
             // The node was declared dead and is waiting to rejoin.
             Some(_) if is_dead => Some(WaitsFor::Agreement),
             Some(_) if own.is_none() => Some(WaitsFor::Cluster),
-            Some(_) if own.is_some_and(|own| own.next.is_none()) => Some(WaitsFor::Size),
+            Some(_) if own.is_some_and(|member| member.next.is_none()) => Some(WaitsFor::Size),
             Some(_) => Some(WaitsFor::Agreement),
         }
     }

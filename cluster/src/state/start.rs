@@ -1,13 +1,13 @@
-//! Start-up: joins or founds a cluster, depending on what the join addresses answer, and checks
-//! that this node's name is unique.
+//! Start-up: joins or bootstraps a cluster, depending on the responses from the join addresses, and
+//! checks that this node's name is unique.
 //!
 //! A node publishes its member entry only after it has seen the membership table. If the table
 //! still shows its previous incarnation as active, the node takes over that entry's state, so that
 //! a quick restart moves no targets.
 
-use super::crashes::{DeathTimes, INTERIM_MS};
+use super::crashes::{DeathTimes, REBALANCE_DELAY_MS};
 use super::messages::{Cluster, Delta, Summary};
-use super::table::{Put, is_outdated};
+use super::table::{MergeOutcome, is_outdated};
 use super::{Death, Event, Refusal, State};
 use crate::limits::{MEMBERS_MAX, is_incarnation};
 use crate::member::{Founder, Member, Planned, Stage};
@@ -17,40 +17,40 @@ use std::collections::HashSet;
 use std::sync::Arc;
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
-/// Another node that is also looking for a cluster counts as a possible founder for this long after
-/// the last contact.
-const CANDIDATE_MS: u64 = 3_000;
+/// Another node that is also looking for a cluster counts as a possible bootstrap node for this
+/// long after the last contact.
+const CANDIDATE_TIMEOUT_MS: u64 = 3_000;
 /// Until its entry is published, this node polls a different member at this interval.
-const ASK_ANOTHER_MS: u64 = 1_000;
+const JOIN_POLL_INTERVAL_MS: u64 = 1_000;
 /// After another process has overwritten this node's member entry this many times, one of the two
 /// gives up the name.
-const CLASHES_MAX: usize = 3;
+const NAME_CONFLICTS_MAX: usize = 3;
 /// The time window in which conflicts with another process over this node's name are counted.
-const CLASHES_MS: u64 = 60_000;
+const NAME_CONFLICT_WINDOW_MS: u64 = 60_000;
 
 /// The progress of joining.
 #[derive(Debug, Default)]
-pub(super) struct Start {
+pub(super) struct JoinState {
     founder: Option<Founder>,
     /// The base-2 logarithm of the cluster's peak size; see [`Cluster::size_class`].
     size_class: u8,
     /// Whether this node has written its own entry into the table.
     is_published: bool,
     is_refused: bool,
-    is_round_over: bool,
-    /// The deadline for an answer from the node that previously had this name at another address.
+    is_join_round_over: bool,
+    /// The deadline for a response from the node that previously had this name at another address.
     name_check_until_ms: Option<u64>,
     is_name_free: bool,
     /// When this node, having been declared dead, began to wait for the other members to rebalance
     /// their targets; monotonic.
-    waits_since_ms: Option<u64>,
+    rejoin_wait_since_ms: Option<u64>,
     /// The times at which another process's entry under this node's name was seen.
-    clashes_ms: Vec<u64>,
+    name_conflicts_ms: Vec<u64>,
     /// The addresses that members have had.
     addresses: HashSet<SocketAddr>,
 }
 
-impl Start {
+impl JoinState {
     pub(super) fn note_address(&mut self, address: SocketAddr) {
         if self.addresses.len() < MEMBERS_MAX {
             self.addresses.insert(address);
@@ -81,12 +81,12 @@ impl Start {
     /// Whether this node was declared dead, and waits to rejoin until the other members have
     /// rebalanced their targets.
     pub(super) fn is_waiting_to_rejoin(&self) -> bool {
-        self.waits_since_ms.is_some()
+        self.rejoin_wait_since_ms.is_some()
     }
 
-    /// Records that every join address has answered or timed out.
+    /// Records that every join address has responded or timed out.
     pub(super) fn end_round(&mut self) {
-        self.is_round_over = true;
+        self.is_join_round_over = true;
     }
 
     /// Begins anew in another cluster, where this node has no entry and its name may be taken.
@@ -94,7 +94,7 @@ impl Start {
         self.founder = Some(cluster.founder);
         self.size_class = cluster.size_class;
         self.is_published = false;
-        self.waits_since_ms = None;
+        self.rejoin_wait_since_ms = None;
         self.name_check_until_ms = None;
         self.is_name_free = false;
     }
@@ -113,12 +113,12 @@ impl Start {
 
 impl State {
     pub(super) fn founder(&self) -> Option<Founder> {
-        self.start.founder
+        self.join.founder
     }
 
     pub(super) fn cluster(&self) -> Option<Cluster> {
-        let founder = self.start.founder?;
-        let size_class = self.start.size_class;
+        let founder = self.join.founder?;
+        let size_class = self.join.size_class;
         Some(Cluster {
             founder,
             size_class,
@@ -126,33 +126,36 @@ impl State {
     }
 
     /// Raises the recorded peak size of the cluster if more members are active than ever before.
-    pub(super) fn note_size(&mut self, now: Now) {
+    pub(super) fn update_size_class(&mut self, now: Now) {
         let is_active =
             |member: &&Arc<Member>| member.stage_at(now.unix_ms).is_active && !self.is_dead(member);
         let count = self.table.members().filter(is_active).count();
         let size_class = count.max(1).ilog2() as u8;
-        self.start.raise_size_class(size_class);
+        self.join.raise_size_class(size_class);
     }
 
-    /// Whether a node outside this cluster has only inherited the address at which it was asked:
-    /// that of the member `meant`, or else a join address.
-    pub(crate) fn is_stranger(&self, theirs: &Summary, meant: Option<&str>) -> bool {
-        let founder = theirs.cluster.map(|it| it.founder);
+    /// Whether the responding node belongs to no cluster or another one, and has merely inherited
+    /// the address that was contacted. That address belonged to the member `meant`, or is a join
+    /// address if `meant` is `None`.
+    pub(crate) fn is_unrelated_node(&self, theirs: &Summary, meant: Option<&str>) -> bool {
+        let founder = theirs.cluster.map(|cluster| cluster.founder);
         if founder == self.founder() {
             return false;
         }
-        // A member's replacement founds a cluster if it has no join addresses of its own.
-        let has_founded = founder.is_some_and(|it| it.founded_ms >= theirs.incarnation as i64);
+        // A node that replaces a member bootstraps a cluster of its own if it has no join
+        // addresses.
+        let has_bootstrapped =
+            founder.is_some_and(|founder| founder.founded_ms >= theirs.incarnation as i64);
         match meant {
             Some(name) => *name != *theirs.name,
             None if self.peers.get(&theirs.name).is_some() => false,
-            None => !has_founded && self.start.addresses.contains(&theirs.gossip_address),
+            None => !has_bootstrapped && self.join.addresses.contains(&theirs.gossip_address),
         }
     }
 
     /// Joins the cluster that `delta` comes from if this node has none, or if that one takes
     /// precedence. Returns whether the entries in `delta` belong to this node's cluster afterwards.
-    pub(super) fn meet(&mut self, delta: &Delta, now: Now) -> bool {
+    pub(super) fn join_if_preferred(&mut self, delta: &Delta, now: Now) -> bool {
         let Some(theirs) = delta.cluster else {
             return false;
         };
@@ -171,7 +174,7 @@ impl State {
                     });
                 }
                 self.leave_table();
-                self.start.join(theirs);
+                self.join.join(theirs);
                 self.events.push(Event::Joined(theirs.founder));
                 true
             }
@@ -184,7 +187,7 @@ impl State {
         self.derived.leave_cluster();
         self.plan.drop_proposal();
         self.peers.reset_confirmations();
-        self.spread.leave_cluster();
+        self.gossip.leave_cluster();
         self.history.leave_cluster();
     }
 
@@ -196,10 +199,10 @@ impl State {
         if mine == other {
             return;
         }
-        let is_newcomer = match (self.start.founder, theirs.cluster) {
+        let is_newcomer = match (self.join.founder, theirs.cluster) {
             (None, None) => mine > other,
             (Some(_), None) => false,
-            _ => !self.start.is_published,
+            _ => !self.join.is_published,
         };
         if is_newcomer && mine.1 != other.1 {
             self.refuse(theirs.gossip_address);
@@ -207,7 +210,7 @@ impl State {
     }
 
     /// Handles an entry with this node's name that another process wrote.
-    pub(super) fn defend_name(&mut self, theirs: &Member, now: Now) {
+    pub(super) fn resolve_name_conflict(&mut self, theirs: &Member, now: Now) {
         let Some(own) = self.table.member(&self.own.name).cloned() else {
             return;
         };
@@ -221,10 +224,10 @@ impl State {
         if !is_newer {
             return;
         }
-        let clashes = &mut self.start.clashes_ms;
-        clashes.retain(|ms| now.monotonic_ms.saturating_sub(*ms) < CLASHES_MS);
+        let clashes = &mut self.join.name_conflicts_ms;
+        clashes.retain(|ms| now.monotonic_ms.saturating_sub(*ms) < NAME_CONFLICT_WINDOW_MS);
         clashes.push(now.monotonic_ms);
-        let is_often = clashes.len() >= CLASHES_MAX;
+        let is_often = clashes.len() >= NAME_CONFLICTS_MAX;
         if is_often && theirs.gossip_address < self.own.gossip_address {
             self.refuse(theirs.gossip_address);
             return;
@@ -236,7 +239,7 @@ impl State {
         self.events.push(raised);
         // The current and planned state of a dead incarnation is not carried over.
         let stages = match is_former {
-            true => Arc::new(self.inactive(now)),
+            true => Arc::new(self.inactive_entry(now)),
             false => own,
         };
         let member = Member {
@@ -244,12 +247,12 @@ impl State {
             version: 0,
             ..(*stages).clone()
         };
-        self.write(member, now);
+        self.put_own_entry(member, now);
     }
 
     fn refuse(&mut self, address: SocketAddr) {
-        if !self.start.is_refused {
-            self.start.is_refused = true;
+        if !self.join.is_refused {
+            self.join.is_refused = true;
             self.derived.mark_changed();
             let name = self.own.name.clone();
             self.events
@@ -257,20 +260,20 @@ impl State {
         }
     }
 
-    /// Founds a cluster or publishes this node's entry, as soon as that is possible.
-    pub(super) fn start_step(&mut self, now: Now) {
-        if self.start.is_refused || self.start.is_published {
+    /// Bootstraps a cluster or publishes this node's entry, as soon as that is possible.
+    pub(super) fn advance_join(&mut self, now: Now) {
+        if self.join.is_refused || self.join.is_published {
             return;
         }
-        if self.start.founder.is_none() {
-            if !self.start.is_round_over || self.is_lower_candidate(now) {
+        if self.join.founder.is_none() {
+            if !self.join.is_join_round_over || self.has_lower_candidate(now) {
                 return;
             }
             let founder = Founder {
                 founded_ms: now.unix_ms,
                 id: self.own.seed,
             };
-            self.start.founder = Some(founder);
+            self.join.founder = Some(founder);
             self.events.push(Event::Founded(founder));
         }
         self.publish_step(now);
@@ -279,7 +282,7 @@ impl State {
     fn publish_step(&mut self, now: Now) {
         let former = self.table.member(&self.own.name).cloned();
         let Some(former) = former else {
-            self.write(self.inactive(now), now);
+            self.put_own_entry(self.inactive_entry(now), now);
             return;
         };
         let jobs = former.stage_at(now.unix_ms).jobs.clone();
@@ -302,18 +305,20 @@ impl State {
             .derived
             .dead()
             .death_times(&former.name, former.incarnation);
-        if is_active && death_times.is_some_and(|death_times| self.has_to_wait(death_times, now)) {
+        if is_active
+            && death_times.is_some_and(|death_times| self.must_wait_to_rejoin(death_times, now))
+        {
             return;
         }
         if !is_active || is_elsewhere || death_times.is_some() {
-            self.write(self.inactive(now), now);
+            self.put_own_entry(self.inactive_entry(now), now);
         } else if self.plan.desired().is_some_and(|desired| desired.is_active) {
             let member = Member {
                 now: former.now.clone(),
                 next: agreed,
-                ..self.inactive(now)
+                ..self.inactive_entry(now)
             };
-            self.write(member, now);
+            self.put_own_entry(member, now);
             let former = former.incarnation;
             self.events.push(Event::Resumed { former });
         }
@@ -322,10 +327,13 @@ impl State {
     /// Whether this node, which was declared dead, must still wait for the others to rebalance
     /// their targets. The wait is capped, because the clock of the node that declared it dead may
     /// be far ahead.
-    fn has_to_wait(&mut self, death_times: DeathTimes, now: Now) -> bool {
-        let since_ms = *self.start.waits_since_ms.get_or_insert(now.monotonic_ms);
+    fn must_wait_to_rejoin(&mut self, death_times: DeathTimes, now: Now) -> bool {
+        let since_ms = *self
+            .join
+            .rejoin_wait_since_ms
+            .get_or_insert(now.monotonic_ms);
         let waited_ms = now.monotonic_ms.saturating_sub(since_ms);
-        now.unix_ms < death_times.levelled_ms && waited_ms < 2 * INTERIM_MS as u64
+        now.unix_ms < death_times.rebalanced_ms && waited_ms < 2 * REBALANCE_DELAY_MS as u64
     }
 
     /// Rejoins after this node was declared dead. Its old member entry stays until the other
@@ -333,8 +341,8 @@ impl State {
     /// from that entry.
     pub(super) fn rejoin_after_death(&mut self, now: Now) {
         let own = self.table.member(&self.own.name).cloned();
-        let is_former = |own: &Arc<Member>| own.incarnation < self.own.incarnation;
-        let Some(former) = own.filter(|own| self.start.is_published && is_former(own)) else {
+        let is_former = |member: &Arc<Member>| member.incarnation < self.own.incarnation;
+        let Some(former) = own.filter(|member| self.join.is_published && is_former(member)) else {
             return;
         };
         match self
@@ -342,51 +350,51 @@ impl State {
             .dead()
             .death_times(&former.name, former.incarnation)
         {
-            Some(death_times) if self.has_to_wait(death_times, now) => {}
-            Some(_) => self.write(self.inactive(now), now),
+            Some(death_times) if self.must_wait_to_rejoin(death_times, now) => {}
+            Some(_) => self.put_own_entry(self.inactive_entry(now), now),
             // The declaration that this node is dead is no longer valid.
             None => {
                 let member = Member {
                     incarnation: self.own.incarnation,
                     ..(*former).clone()
                 };
-                self.write(member, now);
+                self.put_own_entry(member, now);
             }
         }
     }
 
-    /// Whether the previous holder of this name had this node's address, or has not answered in
+    /// Whether the previous holder of this name had this node's address, or has not responded in
     /// time.
     fn is_name_free(&mut self, former: &Member, now: Now) -> bool {
         if former.gossip_address == self.own.gossip_address {
             return true;
         }
-        let patience_ms = self.own.detection_ms;
+        let timeout_ms = self.own.detection_ms;
         let until_ms = *self
-            .start
+            .join
             .name_check_until_ms
-            .get_or_insert(now.monotonic_ms.saturating_add(patience_ms));
-        self.start.is_name_free |= now.monotonic_ms >= until_ms;
-        self.start.is_name_free
+            .get_or_insert(now.monotonic_ms.saturating_add(timeout_ms));
+        self.join.is_name_free |= now.monotonic_ms >= until_ms;
+        self.join.is_name_free
     }
 
     /// The peers to contact in order to find a cluster, or to check that this node's name is free.
     pub(super) fn peers_to_contact(&self, now: Now) -> Vec<(Arc<str>, SocketAddr)> {
-        if self.start.is_published || self.start.is_refused {
+        if self.join.is_published || self.join.is_refused {
             return Vec::new();
         }
-        if self.start.founder.is_none() {
+        if self.join.founder.is_none() {
             let candidates = self.candidates(now);
             let address = |(name, address)| Some((Arc::clone(name), address?));
             return candidates.filter_map(address).collect();
         }
         let former = self.table.member(&self.own.name);
         let elsewhere = former.filter(|f| f.gossip_address != self.own.gossip_address);
-        let is_asked = self.start.name_check_until_ms.is_some() && !self.start.is_name_free;
+        let is_asked = self.join.name_check_until_ms.is_some() && !self.join.is_name_free;
         // Also ask one other member, a different one each time: only other members know whether
         // this node's previous incarnation was declared dead.
-        let round = now.monotonic_ms / ASK_ANOTHER_MS;
-        let others = self.living(now);
+        let round = now.monotonic_ms / JOIN_POLL_INTERVAL_MS;
+        let others = self.live_members(now);
         let other = others.min_by_key(|m| xxh3_64_with_seed(m.name.as_bytes(), round));
         let former = elsewhere.filter(|_| is_asked);
         let to_ask = former.into_iter().chain(other);
@@ -397,29 +405,38 @@ impl State {
 
     /// Recently heard nodes, which are also looking for a cluster.
     fn candidates(&self, now: Now) -> impl Iterator<Item = (&Arc<str>, Option<SocketAddr>)> {
-        let since_ms = now.monotonic_ms.saturating_sub(CANDIDATE_MS);
+        let since_ms = now.monotonic_ms.saturating_sub(CANDIDATE_TIMEOUT_MS);
         let is_heard = move |peer: &super::peers::Peer| {
-            let contact = peer.contact.filter(|_| peer.address.is_some());
+            let contact = peer.last_contact.filter(|_| peer.address.is_some());
             contact.is_some_and(|at| at.monotonic_ms >= since_ms)
         };
         let heard = self.peers.iter().filter(move |(_, peer)| is_heard(peer));
         heard.map(|(name, peer)| (name, peer.address))
     }
 
-    /// Whether a node that this one has just met may take itself for the only member too, because
-    /// the failure detector has no verdict yet. Of two such nodes, only the founder may.
+    /// Whether a node that this node has just met, and on which the failure detector has not
+    /// reported yet, may also consider itself the only member. Of two such nodes, only the
+    /// bootstrap node may act alone.
     pub(super) fn may_have_rival(&self, now: Now) -> bool {
-        let is_founder = (self.start.founder).is_some_and(|founder| founder.id == self.own.seed);
-        let is_new = |name: &str| self.peers.get(name).is_some_and(|peer| !peer.has_verdict);
+        let is_founder = self
+            .join
+            .founder
+            .is_some_and(|founder| founder.id == self.own.seed);
+        let is_new = |name: &str| {
+            self.peers
+                .get(name)
+                .is_some_and(|peer| !peer.has_detector_report)
+        };
         !is_founder && self.candidates(now).any(|(name, _)| is_new(name))
     }
 
-    /// Whether this node has met neither a cluster nor a node that would found one first.
-    pub(crate) fn would_found(&self, now: Now) -> bool {
-        self.start.founder.is_none() && !self.is_lower_candidate(now)
+    /// Whether this node has met neither a cluster nor a node with a lower name, which would
+    /// bootstrap the cluster instead.
+    pub(crate) fn would_bootstrap(&self, now: Now) -> bool {
+        self.join.founder.is_none() && !self.has_lower_candidate(now)
     }
 
-    fn is_lower_candidate(&self, now: Now) -> bool {
+    fn has_lower_candidate(&self, now: Now) -> bool {
         let mut candidates = self.candidates(now);
         candidates.any(|(name, _)| **name < *self.own.name)
     }
@@ -430,13 +447,13 @@ impl State {
     }
 
     /// This node's initial entry, which is inactive and has no jobs.
-    pub(super) fn inactive(&self, now: Now) -> Member {
+    pub(super) fn inactive_entry(&self, now: Now) -> Member {
         let own = &self.own;
         Member {
             name: own.name.clone(),
             incarnation: own.incarnation,
             version: 0,
-            founder: self.start.founder.unwrap_or(Founder {
+            founder: self.join.founder.unwrap_or(Founder {
                 founded_ms: now.unix_ms,
                 id: own.seed,
             }),
@@ -455,13 +472,17 @@ impl State {
         }
     }
 
-    /// Puts this node's entry into the table. If a full table has no room for it, the node stays
-    /// unpublished, so that `start_step` tries again.
-    pub(super) fn write(&mut self, mut member: Member, now: Now) {
-        // No table accepts an entry that has been inactive for long, so date its state to now.
+    /// Puts this node's entry into the table. If a full table has no space for it, the node stays
+    /// unpublished, so that `advance_join` tries again.
+    pub(super) fn put_own_entry(&mut self, mut member: Member, now: Now) {
+        // No table accepts an entry that has been inactive for long, so set the start time of its
+        // state to now.
         if is_outdated(&member, now.unix_ms) {
             let in_force = |next: &mut Planned| next.is_agreed && next.stage.from_ms <= now.unix_ms;
-            member.now = (member.next.take_if(in_force)).map_or(member.now, |next| next.stage);
+            member.now = member
+                .next
+                .take_if(in_force)
+                .map_or(member.now, |next| next.stage);
             member.now.from_ms = now.unix_ms;
         }
         if cfg!(debug_assertions) {
@@ -470,18 +491,18 @@ impl State {
         let put = self.table.put(Arc::new(member), now.unix_ms);
         if self.table.member(&self.own.name).is_none() {
             return;
-        } else if put == Put::Known {
+        } else if put == MergeOutcome::Unchanged {
             self.history.note_rejected_write();
         }
-        if put == Put::Matters || !self.start.is_published {
+        if put == MergeOutcome::OwnersAffected || !self.join.is_published {
             self.derived.mark_changed();
         }
-        if !self.start.is_published {
+        if !self.join.is_published {
             // Until now this node has ignored datagrams, so its peers only seemed silent.
-            self.peers.restart_silences(now);
+            self.peers.reset_silence_timers(now);
         }
         self.plan.note_written(now);
-        self.start.is_published = true;
-        self.start.waits_since_ms = None;
+        self.join.is_published = true;
+        self.join.rejoin_wait_since_ms = None;
     }
 }

@@ -9,10 +9,10 @@ pub const REVISION_MAX: u64 = 1 << 60;
 /// The maximum length of an entry's name, in bytes.
 const NAME_BYTES_MAX: usize = 16 << 10;
 /// The maximum number of earlier writers in an entry's version vector.
-const KNOWN_MAX: usize = 16;
+const VERSION_VECTOR_MAX: usize = 16;
 /// A revision modulo this number is a hash of the writer's name, so different nodes rarely choose
 /// the same revision.
-const SALT: u64 = 1_024;
+const WRITER_HASH_MODULUS: u64 = 1_024;
 
 /// The revision and writer of an entry. Between two versions, the higher one wins.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
@@ -31,9 +31,9 @@ impl Version {
     pub fn after(revision: u64, node: &Arc<str>) -> Self {
         let mut hash = Xxh3::new();
         hash.update(node.as_bytes());
-        let salt = hash.digest() % SALT;
+        let salt = hash.digest() % WRITER_HASH_MODULUS;
         Self {
-            revision: (revision / SALT + 1) * SALT + salt,
+            revision: (revision / WRITER_HASH_MODULUS + 1) * WRITER_HASH_MODULUS + salt,
             node: node.clone(),
         }
     }
@@ -106,7 +106,7 @@ impl Entry {
             Some(known) => known.revision < other.version.revision,
             // The other entry's writer is not in the version vector. If the vector is full, it may
             // have been dropped, but only if its version is older than all that remain.
-            None => match self.knows.get(KNOWN_MAX - 1) {
+            None => match self.knows.get(VERSION_VECTOR_MAX - 1) {
                 Some(oldest) => *oldest < other.version,
                 None => true,
             },
@@ -117,9 +117,13 @@ impl Entry {
     pub fn known_by_next(&self) -> Vec<Version> {
         let mut all = vec![self.version.clone()];
         let others = self.knows.iter();
-        all.extend(others.filter(|one| one.node != self.version.node).cloned());
+        all.extend(
+            others
+                .filter(|version| version.node != self.version.node)
+                .cloned(),
+        );
         all.sort_unstable_by(|a, b| b.cmp(a));
-        all.truncate(KNOWN_MAX);
+        all.truncate(VERSION_VECTOR_MAX);
         all
     }
 
@@ -148,7 +152,11 @@ impl Entry {
         let content = self.content.as_ref().map_or(0, |content| {
             content.text.len() + content.managed_by.len() + content.changed_by.len()
         });
-        let known: usize = self.knows.iter().map(|one| one.node.len() + 8).sum();
+        let known: usize = self
+            .knows
+            .iter()
+            .map(|version| version.node.len() + 8)
+            .sum();
         self.name.len() + content + self.version.node.len() + known + 64
     }
 
@@ -158,11 +166,11 @@ impl Entry {
         !self.name.is_empty()
             && self.name.len() <= NAME_BYTES_MAX
             && is_sound(&self.version)
-            && self.knows.len() <= KNOWN_MAX
+            && self.knows.len() <= VERSION_VECTOR_MAX
             && self
                 .knows
                 .iter()
-                .all(|one| is_sound(one) && *one < self.version)
+                .all(|version| is_sound(version) && *version < self.version)
             && self.written_ms.unsigned_abs() <= REVISION_MAX
     }
 }

@@ -63,27 +63,34 @@ impl Members {
         Some(members)
     }
 
-    /// Gives the seats of members that are voted out to those that have joined since. Seats are
-    /// never given up, or a cluster that splits twice could have two majorities.
+    /// Removes voters that are voted out, as far as new members have joined to replace them. The
+    /// number of voters never falls this way, or a cluster that splits twice could have two
+    /// majorities.
     fn drop_replaced(&mut self, snapshot: &Snapshot, now_ms: i64) {
-        let (mut dead, mut absent_ms, mut declarations) = (Vec::new(), Vec::new(), Vec::new());
-        for status in (snapshot.members.iter()).filter(|it| self.counted.contains(&it.member.name))
+        let mut dead = Vec::new();
+        let mut absent_ms = Vec::new();
+        let mut declarations = Vec::new();
+        for status in snapshot
+            .members
+            .iter()
+            .filter(|member| self.counted.contains(&member.member.name))
         {
-            let (name, incarnation) = (&status.member.name, status.member.incarnation);
+            let name = &status.member.name;
+            let incarnation = status.member.incarnation;
             let valid = snapshot
                 .crashes
                 .iter()
-                .filter(|it| it.is_valid)
-                .map(|it| &it.crash);
-            let own = valid.filter(|it| it.name == *name && it.incarnation == incarnation);
-            declarations.extend(own.clone().map(|it| (it.made_ms, it.side.members)));
-            let dead_ms = own.map(|it| it.until_ms).min();
+                .filter(|crash| crash.is_valid)
+                .map(|crash| &crash.crash);
+            let own = valid.filter(|crash| crash.name == *name && crash.incarnation == incarnation);
+            declarations.extend(own.clone().map(|crash| (crash.made_ms, crash.side.members)));
+            let dead_ms = own.map(|crash| crash.until_ms).min();
             dead.extend(dead_ms.map(|ms| (ms, name)));
             let is_suspect = status.state == MemberState::Suspect;
             absent_ms.extend(dead_ms.or(is_suspect.then_some(status.last_contact_ms.unwrap_or(0))));
         }
-        let verdict = absences::judge(absent_ms, declarations, now_ms);
-        dead.retain(|(ms, name)| Some(*ms) <= verdict.out_until_ms && **name != snapshot.me);
+        let verdict = absences::voted_out(absent_ms, declarations, now_ms);
+        dead.retain(|(ms, name)| Some(*ms) <= verdict.until_ms && **name != snapshot.me);
         dead.sort_unstable();
         dead.truncate(self.counted.len().saturating_sub(verdict.voters_max));
         for (_, name) in dead {

@@ -71,10 +71,10 @@ impl Question {
 
     /// Decodes a request; `None` if it is malformed or of another format.
     pub fn read(bytes: &[u8]) -> Option<Self> {
-        let question = read(bytes)?;
-        match &question {
+        let request = read(bytes)?;
+        match &request {
             Self::Compare(digest) if !digest.is_sound() => None,
-            _ => Some(question),
+            _ => Some(request),
         }
     }
 }
@@ -87,10 +87,10 @@ impl Answer {
 
     /// Decodes a reply; `None` if it is malformed or of another format.
     pub fn read(bytes: &[u8]) -> Option<Self> {
-        let answer = read(bytes)?;
-        match &answer {
+        let response = read(bytes)?;
+        match &response {
             Self::Different { digest, .. } if !digest.is_sound() => None,
-            _ => Some(answer),
+            _ => Some(response),
         }
     }
 }

@@ -13,7 +13,7 @@ use xxhash_rust::xxh3::xxh3_64;
 pub const REMOVAL_LIFETIME_MS: u64 = 30 * 24 * 60 * 60 * 1_000;
 /// Tombstones older than this are left out when replicas are compared, so it does no harm that
 /// members drop them at different times.
-const REMOVAL_SHOWN_MS: u64 = REMOVAL_LIFETIME_MS / 2;
+const TOMBSTONE_COMPARED_MS: u64 = REMOVAL_LIFETIME_MS / 2;
 /// The maximum size of a batch of writes, which must fit into one compressed message.
 pub const BATCH_BYTES_MAX: usize = 64 << 20;
 /// The size limit of a message that carries several batches of writes.
@@ -93,14 +93,14 @@ pub struct Exchange {
 #[derive(Debug, Clone)]
 pub struct Replica {
     me: Arc<str>,
-    entries: BTreeMap<Arc<str>, Kept>,
+    entries: BTreeMap<Arc<str>, StoredEntry>,
     revision: u64,
     past: Past,
-    reported: VecDeque<(Arc<str>, Version)>,
+    reported_conflicts: VecDeque<(Arc<str>, Version)>,
 }
 
 #[derive(Debug, Clone)]
-struct Kept {
+struct StoredEntry {
     entry: Arc<Entry>,
     hash: u64,
     /// When the entry was written, measured in the replica's total time in contact with a majority
@@ -116,7 +116,7 @@ impl Replica {
             entries: BTreeMap::new(),
             revision: 0,
             past: Past::default(),
-            reported: VecDeque::new(),
+            reported_conflicts: VecDeque::new(),
         }
     }
 
@@ -155,11 +155,12 @@ impl Replica {
 
     /// Drops expired tombstones.
     pub fn forget_old(&mut self) {
-        let (observed_ms, forgotten) = (self.past.observed_ms, &mut self.past.forgotten);
-        self.entries.retain(|_, kept| {
-            let is_kept = kept.age_ms(observed_ms) < REMOVAL_LIFETIME_MS;
+        let observed_ms = self.past.observed_ms;
+        let forgotten = &mut self.past.forgotten;
+        self.entries.retain(|_, stored| {
+            let is_kept = stored.age_ms(observed_ms) < REMOVAL_LIFETIME_MS;
             if !is_kept {
-                *forgotten = (*forgotten).max(kept.entry.version.revision);
+                *forgotten = (*forgotten).max(stored.entry.version.revision);
             }
             is_kept
         });
@@ -203,24 +204,24 @@ impl Replica {
 
     /// The entry with this name, which may be a tombstone.
     pub fn get(&self, name: &str) -> Option<&Arc<Entry>> {
-        self.entries.get(name).map(|kept| &kept.entry)
+        self.entries.get(name).map(|stored| &stored.entry)
     }
 
     /// All entries, sorted by name.
     pub fn entries(&self) -> impl Iterator<Item = &Arc<Entry>> {
-        self.entries.values().map(|kept| &kept.entry)
+        self.entries.values().map(|stored| &stored.entry)
     }
 
     /// The entry with this name and its age, for sending.
     pub fn held(&self, name: &str) -> Option<Held> {
-        let kept = self.entries.get(name)?;
-        Some(kept.held(self.past.observed_ms))
+        let stored = self.entries.get(name)?;
+        Some(stored.with_age(self.past.observed_ms))
     }
 
     /// All entries with their ages, for sending.
     pub fn all_held(&self) -> impl Iterator<Item = Held> {
-        let kept = self.entries.values();
-        kept.map(|kept| kept.held(self.past.observed_ms))
+        let stored = self.entries.values();
+        stored.map(|stored| stored.with_age(self.past.observed_ms))
     }
 
     /// The version for this member's next write.
@@ -242,28 +243,29 @@ impl Replica {
         let mut verdict = Verdict::default();
         for (name, held) in best {
             let entry = &held.entry;
-            let Some(kept) = self.get(&name) else {
+            let Some(stored) = self.get(&name) else {
                 // An expired tombstone is not stored again.
                 if entry.content.is_some() || held.age_ms < REMOVAL_LIFETIME_MS {
                     verdict.taken.push(held);
                 }
                 continue;
             };
-            if kept == entry {
+            if stored == entry {
                 continue;
             }
-            let is_taken = entry.beats(kept);
+            let is_taken = entry.beats(stored);
             let (winner, loser) = match is_taken {
-                true => (entry, kept),
-                false => (kept, entry),
+                true => (entry, stored),
+                false => (stored, entry),
             };
             if winner.is_unaware_of(loser) {
-                let (winner, loser) = (winner.clone(), loser.clone());
+                let winner = winner.clone();
+                let loser = loser.clone();
                 verdict.lost.push(Lost { loser, winner });
             }
             match is_taken {
                 true => verdict.taken.push(held),
-                false => verdict.beaten.push(EntrySummary::of(kept)),
+                false => verdict.beaten.push(EntrySummary::of(stored)),
             }
         }
         verdict
@@ -275,23 +277,23 @@ impl Replica {
         for Held { entry, age_ms } in &verdict.taken {
             self.revision = self.revision.max(entry.version.revision);
             let age_ms = (*age_ms).min(REMOVAL_LIFETIME_MS);
-            let kept = Kept {
+            let stored = StoredEntry {
                 entry: entry.clone(),
                 hash: entry.hash(),
                 since_ms: self.past.observed_ms as i64 - age_ms as i64,
             };
-            self.entries.insert(entry.name.clone(), kept);
+            self.entries.insert(entry.name.clone(), stored);
         }
         let mut news = Vec::new();
         for lost in &verdict.lost {
             let loser = (lost.loser.name.clone(), lost.loser.version.clone());
-            if !self.reported.contains(&loser) {
-                self.reported.push_back(loser);
+            if !self.reported_conflicts.contains(&loser) {
+                self.reported_conflicts.push_back(loser);
                 news.push(lost.clone());
             }
         }
-        while self.reported.len() > REPORTED_CONFLICTS_MAX {
-            self.reported.pop_front();
+        while self.reported_conflicts.len() > REPORTED_CONFLICTS_MAX {
+            self.reported_conflicts.pop_front();
         }
         news
     }
@@ -300,12 +302,12 @@ impl Replica {
     pub fn digest(&self) -> Digest {
         let mut buckets = vec![0_u64; BUCKETS];
         let mut old = self.past.forgotten;
-        for kept in self.entries.values() {
-            if self.is_shown(kept) {
-                let bucket = &mut buckets[bucket_of(&kept.entry.name)];
-                *bucket = bucket.wrapping_add(kept.hash);
+        for stored in self.entries.values() {
+            if self.is_compared(stored) {
+                let bucket = &mut buckets[bucket_of(&stored.entry.name)];
+                *bucket = bucket.wrapping_add(stored.hash);
             } else {
-                old = old.max(kept.entry.version.revision);
+                old = old.max(stored.entry.version.revision);
             }
         }
         Digest {
@@ -332,35 +334,37 @@ impl Replica {
     /// replicas differ only in old tombstones.
     pub fn exchange(&self, digest: &Digest, known: &[EntrySummary]) -> Exchange {
         let own = self.digest();
-        let theirs: BTreeMap<&str, &EntrySummary> =
-            known.iter().map(|one| (&*one.name, one)).collect();
+        let theirs: BTreeMap<&str, &EntrySummary> = known
+            .iter()
+            .map(|summary| (&*summary.name, summary))
+            .collect();
         let mut wanted = BTreeMap::<&Version, Vec<&EntrySummary>>::new();
-        for one in known {
-            let is_news = self.get(&one.name).is_none_or(|kept| {
-                let is_other = kept.version == one.version && kept.hash() != one.hash;
-                kept.version < one.version || is_other
+        for summary in known {
+            let is_news = self.get(&summary.name).is_none_or(|stored| {
+                let is_other = stored.version == summary.version && stored.hash() != summary.hash;
+                stored.version < summary.version || is_other
             });
-            if is_news && !self.is_gone(&one.name, &one.version) {
-                wanted.entry(&one.version).or_default().push(one);
+            if is_news && !self.is_gone(&summary.name, &summary.version) {
+                wanted.entry(&summary.version).or_default().push(summary);
             }
         }
-        let mut lacking = BTreeMap::<&Version, Vec<&Kept>>::new();
-        for kept in self.entries.values() {
-            let entry = &kept.entry;
+        let mut missing = BTreeMap::<&Version, Vec<&StoredEntry>>::new();
+        for stored in self.entries.values() {
+            let entry = &stored.entry;
             let is_news = match theirs.get(&*entry.name) {
-                Some(one) => {
-                    let is_other = entry.version == one.version && kept.hash != one.hash;
-                    entry.version > one.version || is_other
+                Some(summary) => {
+                    let is_other = entry.version == summary.version && stored.hash != summary.hash;
+                    entry.version > summary.version || is_other
                 }
-                None => self.is_shown(kept),
+                None => self.is_compared(stored),
             };
             if is_news && own.differs(digest, bucket_of(&entry.name)) {
-                lacking.entry(&entry.version).or_default().push(kept);
+                missing.entry(&entry.version).or_default().push(stored);
             }
         }
         Exchange {
-            entries: first_batches(lacking, |kept| kept.entry.bytes())
-                .map(|kept| kept.held(self.past.observed_ms))
+            entries: first_batches(missing, |stored| stored.entry.bytes())
+                .map(|stored| stored.with_age(self.past.observed_ms))
                 .collect(),
             wanted: first_batches(wanted, |known| known.bytes as usize)
                 .map(|known| known.name.clone())
@@ -368,12 +372,12 @@ impl Replica {
         }
     }
 
-    fn is_shown(&self, kept: &Kept) -> bool {
-        kept.age_ms(self.past.observed_ms) < REMOVAL_SHOWN_MS
+    fn is_compared(&self, stored: &StoredEntry) -> bool {
+        stored.age_ms(self.past.observed_ms) < TOMBSTONE_COMPARED_MS
     }
 }
 
-impl Kept {
+impl StoredEntry {
     /// The age of a tombstone; 0 for an entry with content.
     fn age_ms(&self, observed_ms: u64) -> u64 {
         match self.entry.content {
@@ -382,7 +386,7 @@ impl Kept {
         }
     }
 
-    fn held(&self, observed_ms: u64) -> Held {
+    fn with_age(&self, observed_ms: u64) -> Held {
         Held {
             entry: self.entry.clone(),
             age_ms: self.age_ms(observed_ms),
@@ -413,7 +417,7 @@ fn first_batches<'a, T: Copy + 'a>(
     let mut bytes = 0;
     let batches = by_version.into_values().enumerate();
     let some = batches.take_while(move |(index, batch)| {
-        bytes += batch.iter().map(|one| bytes_of(*one)).sum::<usize>();
+        bytes += batch.iter().map(|item| bytes_of(*item)).sum::<usize>();
         *index == 0 || bytes <= EXCHANGE_BYTES_MAX
     });
     some.flat_map(|(_, batch)| batch)

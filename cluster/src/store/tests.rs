@@ -129,15 +129,16 @@ proptest! {
         a in prop::collection::vec(any_entry(), 0..12),
         b in prop::collection::vec(any_entry(), 0..12),
     ) {
-        let (mut one, mut other) = (replica(0), replica(1));
-        merge(&mut one, &a);
+        let mut other_replica = replica(0);
+let mut other = replica(1);
+        merge(&mut other_replica, &a);
         merge(&mut other, &b);
-        let mut model = one.clone();
+        let mut model = other_replica.clone();
         merge(&mut model, &all(&other));
-        prop_assert!(sync(&mut one, &mut other));
-        prop_assert_eq!(all(&one), all(&model));
+        prop_assert!(sync(&mut other_replica, &mut other));
+        prop_assert_eq!(all(&other_replica), all(&model));
         prop_assert_eq!(all(&other), all(&model));
-        prop_assert_eq!(one.differences(&other.digest()), None);
+        prop_assert_eq!(other_replica.differences(&other.digest()), None);
     }
 
     #[test]
@@ -152,8 +153,8 @@ proptest! {
 /// Synchronises two replicas through their messages. Returns whether they ended equal.
 fn sync(one: &mut Replica, other: &mut Replica) -> bool {
     for _ in 0..20 {
-        let question = Question::Compare(one.digest()).write();
-        let Some(Question::Compare(digest)) = Question::read(&question) else {
+        let request = Question::Compare(one.digest()).write();
+        let Some(Question::Compare(digest)) = Question::read(&request) else {
             return false;
         };
         match other.meet(&digest) {
@@ -167,11 +168,11 @@ fn sync(one: &mut Replica, other: &mut Replica) -> bool {
         let Some(known) = other.differences(&digest) else {
             return true;
         };
-        let answer = Answer::Different {
+        let response = Answer::Different {
             digest: other.digest(),
             known,
         };
-        let Some(Answer::Different { digest, known }) = Answer::read(&answer.write()) else {
+        let Some(Answer::Different { digest, known }) = Answer::read(&response.write()) else {
             return false;
         };
         match one.meet(&digest) {
@@ -291,7 +292,8 @@ fn a_batch_is_exchanged_as_a_whole() {
     };
     let entries = (1..=4).flat_map(|batch| (0..3).map(move |name| (batch, name)));
     let entries: Vec<_> = entries.map(|(batch, name)| of_batch(batch, name)).collect();
-    let (mut one, mut other) = (replica(0), replica(1));
+    let mut one = replica(0);
+    let mut other = replica(1);
     merge(&mut one, &entries);
     for is_push in [true, false] {
         let exchange = match is_push {
@@ -361,9 +363,11 @@ impl Cluster {
         if a == b || !self.reaches(a, b) {
             return a == b;
         }
-        let (mut one, mut other) = (self.replicas[a].clone(), self.replicas[b].clone());
+        let mut one = self.replicas[a].clone();
+        let mut other = self.replicas[b].clone();
         assert!(sync(&mut one, &mut other));
-        (self.replicas[a], self.replicas[b]) = (one, other);
+        self.replicas[a] = one;
+        self.replicas[b] = other;
         true
     }
 
@@ -391,7 +395,7 @@ impl Cluster {
             let mut new = (*entry(*name, 1, 0, text)).clone();
             new.version = version.clone();
             let former = self.replicas[by].get(&new.name);
-            new.knows = former.map_or_else(Vec::new, |one| one.known_by_next());
+            new.knows = former.map_or_else(Vec::new, |entry| entry.known_by_next());
             entries.push(Arc::new(new));
         }
         let mut ballot = self.members.ballot();

@@ -1,7 +1,7 @@
 //! Placement for the few seconds (the "interim") between a crash and the rebalancing: survivors
 //! keep their targets, and only those of the dead members move.
 
-use super::{JobRing, Place, View, in_turn, jobs_of};
+use super::{JobRing, Place, View, assign_replicas_in_order, jobs_of};
 use crate::member::JobId;
 use crate::placement::NOBODY;
 use crate::placement_key::PlacementKey;
@@ -13,7 +13,7 @@ use std::sync::Arc;
 #[derive(Debug)]
 pub(crate) struct CrashInterim {
     /// The assignment of targets among the survivors alone.
-    pub(crate) anew: Arc<View>,
+    pub(crate) survivors: Arc<View>,
     /// The assignment of targets that still includes the dead members.
     pub(crate) former: Arc<View>,
 }
@@ -23,7 +23,7 @@ pub(crate) struct CrashInterim {
 pub(crate) struct OwnersBeforeCrash {
     ring: JobRing,
     /// Maps a member's index before the crash to its present index, or to `NOBODY` if it is dead.
-    now: Arc<[u32]>,
+    current_index: Arc<[u32]>,
     /// Whether any survivor has a budget: a limit on the samples per second that it accepts.
     has_budgets: bool,
 }
@@ -33,25 +33,25 @@ impl CrashInterim {
     pub(crate) fn jobs(&self) -> HashMap<JobId, JobRing> {
         let before = self.former.jobs();
         let agreed_before = |job| before.get(&job).map(|ring| ring.config_hash);
-        let mut jobs = self.anew.jobs().clone();
+        let mut jobs = self.survivors.jobs().clone();
         let is_same =
             |(job, ring): (&JobId, &JobRing)| agreed_before(*job) == Some(ring.config_hash);
         if !jobs.iter().all(is_same) {
             // Keep the job settings that were elected before the crash, even if other settings have
             // the majority among the survivors.
-            jobs = jobs_of(self.anew.members(), agreed_before);
+            jobs = jobs_of(self.survivors.members(), agreed_before);
         }
         let members = self.former.members().iter();
-        let now = members.map(|member| self.anew.index_of(&member.name).unwrap_or(NOBODY));
+        let now = members.map(|member| self.survivors.index_of(&member.name).unwrap_or(NOBODY));
         let now: Arc<[u32]> = now.collect();
-        let has_budgets = self.anew.has_budgets();
+        let has_budgets = self.survivors.has_budgets();
         for (job, ring) in &mut jobs {
             let former = before.get(job);
             let former = former.filter(|former| former.is_in_force(ring.config_hash));
             ring.former = former.map(|former| {
                 Arc::new(OwnersBeforeCrash {
                     ring: former.clone(),
-                    now: now.clone(),
+                    current_index: now.clone(),
                     has_budgets,
                 })
             });
@@ -63,7 +63,7 @@ impl CrashInterim {
 impl OwnersBeforeCrash {
     /// The target's former owner, if that member survived.
     pub(crate) fn owner(&self, placement: &PlacementKey) -> Option<u32> {
-        self.now(self.ring.owner_of(placement)?)
+        self.current_index(self.ring.owner_of(placement)?)
     }
 
     /// The new owner of a dead member's target: the next survivor on the ring that has no other
@@ -78,27 +78,28 @@ impl OwnersBeforeCrash {
         }
         let kept = |placement: &PlacementKey| {
             let owner = self.ring.owner_of(placement);
-            owner.filter(|owner| self.now(*owner).is_some())
+            owner.filter(|owner| self.current_index(*owner).is_some())
         };
         let next = |placement: &PlacementKey, taken: &[u32]| {
-            let is_free = |member: &u32| self.now(*member).is_some() && !taken.contains(member);
+            let is_free =
+                |member: &u32| self.current_index(*member).is_some() && !taken.contains(member);
             self.ring.next(placement, is_free)
         };
-        self.now(in_turn(placement, kept, next)?)
+        self.current_index(assign_replicas_in_order(placement, kept, next)?)
     }
 
     /// The target's placement before the crash, if its owner survived.
     pub(crate) fn place(&self, placement: &PlacementKey) -> Option<Place> {
         let place = self.ring.place(placement);
-        let owner = self.now(place.owner?)?;
+        let owner = self.current_index(place.owner?)?;
         Some(Place {
             owner: Some(owner),
             ..place
         })
     }
 
-    fn now(&self, owner: u32) -> Option<u32> {
-        let now = self.now.get(owner as usize).copied();
+    fn current_index(&self, owner: u32) -> Option<u32> {
+        let now = self.current_index.get(owner as usize).copied();
         now.filter(|now| *now != NOBODY)
     }
 }

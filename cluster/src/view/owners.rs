@@ -1,7 +1,8 @@
-//! Computes a view's hash rings and places its expensive targets, once an owner is asked for.
+//! Computes a view's hash rings and places its expensive targets, when an owner is first asked for.
 //!
-//! When a zone is lost, each crash makes a view of the survivors. Hardly any of those is asked,
-//! because the view from before the crashes decides until the rebalancing.
+//! This is done lazily because, when a zone is lost, each crash creates a view of the survivors.
+//! Few of those views are ever used, since the view from before the crashes applies until the
+//! rebalancing.
 
 use crate::member::{Active, JobId};
 use crate::placement::{Costs, Group};
@@ -16,7 +17,7 @@ pub(super) struct Owners {
     groups: Vec<Vec<u32>>,
     /// Each job with its index in `groups`.
     jobs: Vec<(JobId, usize)>,
-    /// In the order of `jobs`.
+    /// The owners of each job's targets, in the order of `jobs`. Computed on first use.
     placed: OnceLock<Vec<JobOwners>>,
 }
 
@@ -25,7 +26,7 @@ pub(super) struct Owners {
 pub(super) struct JobOwners {
     pub(super) group: Arc<Group>,
     /// For each target so expensive that its owner is chosen by load rather than by the hash ring:
-    /// the owner, by target key. `NOBODY` if no member has room.
+    /// the owner, by target key. `NOBODY` if no member has capacity.
     pub(super) heavy: HashMap<u64, u32>,
 }
 
@@ -43,7 +44,7 @@ impl Owners {
         }
     }
 
-    /// Those of the job with this index.
+    /// The owners of the targets of the job with this index.
     #[inline(always)]
     pub(super) fn of_job(&self, index: usize) -> &JobOwners {
         &self.placed.get_or_init(|| self.place())[index]

@@ -8,14 +8,14 @@ use std::collections::{BTreeMap, HashSet};
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 /// Quantiles are taken from at most this many samples, as in vmagent.
-const DRAWN_MAX: usize = 1_000;
+const QUANTILE_SAMPLES_MAX: usize = 1_000;
 /// VictoriaMetrics' buckets: 18 for each power of ten from 1e-9 to 1e18. Numbers 0 and
 /// `BUCKETS + 1` are for the values below and above.
 const BUCKETS: u16 = 27 * 18;
 
 /// Which samples an output is computed from.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) enum Kind {
+pub(crate) enum OutputKind {
     /// The inputs' latest values.
     Latest,
     /// The samples of one interval.
@@ -24,7 +24,7 @@ pub(crate) enum Kind {
     Total,
 }
 
-impl Kind {
+impl OutputKind {
     pub(crate) const ALL: &[Self] = &[Self::Latest, Self::Interval, Self::Total];
 
     pub(crate) fn of(output: Output) -> Self {
@@ -37,9 +37,9 @@ impl Kind {
     }
 }
 
-/// What a rule's outputs need to be kept.
+/// Which data must be collected for a rule's outputs.
 #[derive(Debug, Clone, Copy)]
-pub(crate) struct Needs {
+pub(crate) struct OutputNeeds {
     /// The sum of the inputs' latest values.
     pub(crate) sum: bool,
     /// The increase of each input.
@@ -47,9 +47,9 @@ pub(crate) struct Needs {
     pub(crate) has_running_totals: bool,
     /// `dedup_interval`, or 0.
     pub(crate) dedup_ms: i64,
-    /// The times of each input's samples.
-    pub(crate) spans: bool,
-    /// Each sample, through `Cell::add`.
+    /// A `RateWindow` for each input, for rates and `count_series`.
+    pub(crate) rate_windows: bool,
+    /// Statistics of the sample values, which `Cell::add` collects.
     pub(crate) samples: bool,
     /// The increase of native histograms.
     pub(crate) histogram_counters: bool,
@@ -59,18 +59,21 @@ pub(crate) struct Needs {
     buckets: bool,
 }
 
-impl Needs {
+impl OutputNeeds {
     pub(crate) fn of(rule: &AggregationRule) -> Self {
         use Output::*;
         let totals = [Total, Increase, TotalPrometheus, IncreasePrometheus];
         let others = [Sum, CountSeries, RateSum, RateAvg];
-        let is_of_samples = |one| !totals.contains(one) && !others.contains(one);
+        let is_of_samples = |output| !totals.contains(output) && !others.contains(output);
         Self {
             sum: rule.has(&[Sum]),
             counters: rule.has(&totals) || rule.has(&[RateSum, RateAvg]),
-            has_running_totals: rule.outputs.iter().any(|one| Kind::of(*one) == Kind::Total),
+            has_running_totals: rule
+                .outputs
+                .iter()
+                .any(|output| OutputKind::of(*output) == OutputKind::Total),
             dedup_ms: rule.dedup_interval_ms as i64,
-            spans: rule.has(&[CountSeries, RateSum, RateAvg]),
+            rate_windows: rule.has(&[CountSeries, RateSum, RateAvg]),
             samples: rule.outputs.iter().any(is_of_samples),
             histogram_counters: rule.has(&totals),
             variance: rule.has(&[Stddev, Stdvar]),
@@ -81,13 +84,13 @@ impl Needs {
     }
 }
 
-/// One group in one interval.
+/// What one group has collected in one interval.
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
 pub(crate) struct Cell {
-    /// The inputs that have not ended.
+    /// The number of inputs that have not ended.
     pub(crate) inputs: u64,
     pub(crate) samples: u64,
-    /// The inputs that have samples.
+    /// The number of inputs that have samples in the interval.
     pub(crate) series: u64,
     /// The sum of the inputs' latest values, and their number.
     pub(crate) latest: (f64, u64),
@@ -105,31 +108,37 @@ pub(crate) struct Cell {
     mean: f64,
     /// The sum of the squared distances from `mean`.
     pub(crate) squares: f64,
-    pub(crate) rare: Option<Box<Rare>>,
+    /// The parts that few rules need, allocated on first use.
+    pub(crate) rare: Option<Box<CellExtras>>,
 }
 
 /// The parts of a cell that few rules need.
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
-pub(crate) struct Rare {
-    /// Samples with random numbers. Those with the lowest are an even draw, also after a merge.
+pub(crate) struct CellExtras {
+    /// A reservoir of sample values for quantiles, each with a random priority. The values with the
+    /// lowest priorities are a uniform sample, even after a merge.
     drawn: Vec<(u64, f64)>,
     pub(crate) unique: HashSet<u64, RandomState>,
     pub(crate) buckets: BTreeMap<u16, u64>,
-    /// As `Cell::latest`, `increase` and `firsts`, for native histograms.
+    /// The equivalents of `Cell::latest`, `Cell::increase` and `Cell::firsts` for native
+    /// histograms.
     pub(crate) latest: Option<Histogram>,
     pub(crate) increase: Option<Histogram>,
     pub(crate) firsts: Option<Histogram>,
 }
 
 impl Cell {
-    pub(crate) fn rare(&mut self) -> &mut Rare {
+    pub(crate) fn rare(&mut self) -> &mut CellExtras {
         self.rare.get_or_insert_default()
     }
 
-    /// Adds a sample that `samples` already counts.
-    pub(crate) fn add(&mut self, value: f64, at_ms: i64, needs: &Needs) {
+    /// Adds a sample's value to the statistics. The caller must already have incremented
+    /// `self.samples`.
+    pub(crate) fn add(&mut self, value: f64, at_ms: i64, needs: &OutputNeeds) {
         if self.samples == 1 {
-            (self.min, self.max, self.last) = (value, value, (at_ms, value));
+            self.min = value;
+            self.max = value;
+            self.last = (at_ms, value);
         }
         self.sum += value;
         self.min = self.min.min(value);
@@ -144,9 +153,9 @@ impl Cell {
         }
         if needs.quantiles {
             let seed = (at_ms as u64).rotate_left(32) ^ self.samples;
-            let lot = xxh3_64_with_seed(&value.to_le_bytes(), seed);
-            self.rare().drawn.push((lot, value));
-            self.rare().thin(2 * DRAWN_MAX);
+            let priority = xxh3_64_with_seed(&value.to_le_bytes(), seed);
+            self.rare().drawn.push((priority, value));
+            self.rare().shrink_reservoir(2 * QUANTILE_SAMPLES_MAX);
         }
         if needs.unique {
             // The addition makes -0 equal to 0.
@@ -157,11 +166,15 @@ impl Cell {
         }
     }
 
-    /// Adds another cell. Returns the number of histograms whose buckets do not fit.
+    /// Merges another cell into this one. Returns the number of histograms that were ignored
+    /// because of incompatible buckets.
     pub(crate) fn merge(&mut self, other: Self) -> u64 {
         if self.samples == 0 {
-            (self.min, self.max, self.last) = (other.min, other.max, other.last);
-            (self.mean, self.squares) = (other.mean, other.squares);
+            self.min = other.min;
+            self.max = other.max;
+            self.last = other.last;
+            self.mean = other.mean;
+            self.squares = other.squares;
         } else if other.samples > 0 {
             self.min = self.min.min(other.min);
             self.max = self.max.max(other.max);
@@ -188,7 +201,10 @@ impl Cell {
 
     /// Whether the group has had samples or increases.
     pub(crate) fn has_samples(&self) -> bool {
-        let has_histograms = self.rare.as_ref().is_some_and(|own| own.increase.is_some());
+        let has_histograms = self
+            .rare
+            .as_ref()
+            .is_some_and(|rare| rare.increase.is_some());
         let has_increase = self.increase != 0.0 || self.firsts != 0.0 || has_histograms;
         self.samples > 0 || self.series > 0 || has_increase
     }
@@ -207,18 +223,19 @@ impl Cell {
         cell
     }
 
-    /// The part of the cell that can be merged into a later interval. It leaves out what that
-    /// interval settles itself. If the cell `is_old`, only the increases remain.
-    pub(crate) fn for_later(mut self, is_old: bool) -> Self {
+    /// Returns the part of the cell that can be merged into a later interval. It omits the values
+    /// that are computed anew for each interval, such as `latest`. If `is_old` is set, only the
+    /// increases remain.
+    pub(crate) fn into_carry_over(mut self, is_old: bool) -> Self {
         (self.inputs, self.series, self.latest, self.rates) = Default::default();
-        (self.rare.iter_mut()).for_each(|rare| rare.latest = None);
+        self.rare.iter_mut().for_each(|rare| rare.latest = None);
         if !is_old {
             return self;
         }
-        let rare = |rare: Box<Rare>| Rare {
+        let rare = |rare: Box<CellExtras>| CellExtras {
             increase: rare.increase,
             firsts: rare.firsts,
-            ..Rare::default()
+            ..CellExtras::default()
         };
         Self {
             increase: self.increase,
@@ -229,25 +246,26 @@ impl Cell {
     }
 
     /// The samples from which quantiles are taken, ascending.
-    pub(crate) fn drawn(&mut self) -> Vec<f64> {
-        self.rare().thin(DRAWN_MAX);
+    pub(crate) fn quantile_samples(&mut self) -> Vec<f64> {
+        self.rare().shrink_reservoir(QUANTILE_SAMPLES_MAX);
         let mut values = Vec::from_iter(self.rare().drawn.iter().map(|(_, value)| *value));
         values.sort_unstable_by(f64::total_cmp);
         values
     }
 }
 
-impl Rare {
-    fn thin(&mut self, len_max: usize) {
+impl CellExtras {
+    fn shrink_reservoir(&mut self, len_max: usize) {
         if self.drawn.len() > len_max {
-            (self.drawn).select_nth_unstable_by_key(DRAWN_MAX, |(lot, _)| *lot);
-            self.drawn.truncate(DRAWN_MAX);
+            self.drawn
+                .select_nth_unstable_by_key(QUANTILE_SAMPLES_MAX, |(priority, _)| *priority);
+            self.drawn.truncate(QUANTILE_SAMPLES_MAX);
         }
     }
 
     fn merge(&mut self, other: Self) -> u64 {
         self.drawn.extend(other.drawn);
-        self.thin(2 * DRAWN_MAX);
+        self.shrink_reservoir(2 * QUANTILE_SAMPLES_MAX);
         self.unique.extend(other.unique);
         for (bucket, count) in other.buckets {
             *self.buckets.entry(bucket).or_default() += count;

@@ -1,26 +1,31 @@
-//! States in a record's route what downsampling and aggregation take of it, for each endpoint.
+//! Stores in a record's route how the record is to be downsampled and aggregated for each endpoint.
+//! This is the record's *coverage*.
 //!
-//! So whoever reads the log sends what its writer would have, whatever the settings are by then.
+//! So whichever process reads the WAL sends what its writer would have sent, even if the settings
+//! have changed since.
 
 use crate::RawFilter;
 use ahash::AHashMap;
-use ringscrape_model::division::Division;
+use ringscrape_model::division::SeriesDivision;
 use ringscrape_model::relabel::shaping::{AggregationRule, Shaping};
 use ringscrape_model::selector::Selector;
-use ringscrape_model::settings::Endpoint;
+use ringscrape_model::settings::EndpointConfig;
 use ringscrape_wal::definition::{Id, Route};
 use serde::{Deserialize, Serialize};
 use std::num::NonZeroU64;
 use std::sync::{Arc, Weak};
 
-/// An entry is this, an identity, a NUL, and `Stated` as JSON unless the record is sent whole.
-const PREFIX: &str = "\0shaping ";
-/// Another is this and `Facts` as JSON, if a rule takes the record.
+/// Starts a route entry that holds an endpoint's coverage. It is followed by the endpoint's
+/// identity, a NUL, and `CoverageJson`, which is omitted if the record is sent whole.
+const COVERAGE_PREFIX: &str = "\0shaping ";
+/// Starts the route entry that holds `ScrapeFacts` as JSON. A route has one if any rule takes the
+/// record.
 const FACTS_PREFIX: &str = "\0scrape ";
 
+/// The stored form of one endpoint's coverage.
 #[derive(Default, Serialize, Deserialize)]
 #[serde(default)]
-struct Stated {
+struct CoverageJson {
     /// Whether downsampling leaves out all but the staleness markers.
     is_thinned: bool,
     keep_input: bool,
@@ -31,81 +36,91 @@ struct Stated {
 
 /// How a scrape relates to the earlier ones of its target, which tells whether its series are new.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
-pub(crate) enum Standing {
-    /// No scrape has succeeded since the process started, the target came, or a rule was added.
+pub(crate) enum ScrapeHistory {
+    /// No scrape has succeeded since the process started, the target arrived on this node, or a
+    /// rule was added.
     #[default]
     First,
     /// An earlier scrape has succeeded.
     Usual,
-    /// The target has just been discovered, and none has succeeded.
+    /// The target has just been discovered, and no scrape of it has succeeded yet.
     New,
-    /// The last one that has succeeded had other `Scraped::settings`.
+    /// The last successful scrape had a different `Scraped::settings` hash.
     Changed,
-    /// It is of a second or later replica, or is no scrape.
+    /// The rules skip the record, because it comes from a second or later replica, or is not a
+    /// scrape.
     Ignored,
 }
 
 /// What the rules must know of a scrape.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
-pub(crate) struct Facts {
+pub(crate) struct ScrapeFacts {
     pub(crate) interval_ms: i64,
     pub(crate) timeout_ms: i64,
-    pub(crate) standing: Standing,
-    /// As in `Scraped`.
+    pub(crate) standing: ScrapeHistory,
+    /// See `Scraped::is_local`.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub(crate) is_local: bool,
-    /// The settings from the target's last `Note::Settings`. Targets share routes, so a route
-    /// cannot hold them.
+    /// The settings hash from the target's last `Note::Settings`. It is not stored in the route,
+    /// because many targets share one route.
     #[serde(skip)]
     pub(crate) settings: Option<u64>,
-    /// Set if the scrape is `Standing::First` only because a rule was added. Rules up to this
-    /// serial number treat it as `Standing::Usual`. Serial numbers are valid only within one run.
+    /// Set if the scrape is `ScrapeHistory::First` only because a rule was added. Rules up to this
+    /// serial number treat it as `ScrapeHistory::Usual`. Serial numbers are valid only within one
+    /// run.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) usual_for: Option<NonZeroU64>,
 }
 
-impl Facts {
+impl ScrapeFacts {
     /// The facts as they apply to the rule with this serial number.
     pub(crate) fn for_rule(mut self, serial: u64) -> Self {
-        if self.usual_for.is_some_and(|own| serial <= own.get()) {
-            self.standing = Standing::Usual;
+        if self.usual_for.is_some_and(|zero| serial <= zero.get()) {
+            self.standing = ScrapeHistory::Usual;
         }
         self
     }
 
-    /// Whether another node may have scraped the target last. A backfill's records, which do not
-    /// state their intervals, cannot tell.
+    /// Whether the target's previous scrape may have been on another node. This is false for the
+    /// records of a backfill, which state no scrape interval.
     pub(crate) fn may_have_moved(self) -> bool {
-        self.interval_ms > 0 && self.standing == Standing::First
+        self.interval_ms > 0 && self.standing == ScrapeHistory::First
     }
 
     pub(crate) fn in_route(route: &Route) -> Option<Self> {
-        let text = (route.endpoints.iter()).find_map(|entry| entry.strip_prefix(FACTS_PREFIX))?;
+        let text = route
+            .endpoints
+            .iter()
+            .find_map(|entry| entry.strip_prefix(FACTS_PREFIX))?;
         serde_json::from_str(text).ok()
     }
 }
 
-/// What a record states for one endpoint.
+/// How a record is downsampled and aggregated for one endpoint, as the JSON text from the record's
+/// route.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Coverage<'a>(pub &'a str);
 
 impl<'a> Coverage<'a> {
-    /// The coverage that a route states for the first of these identities that it names. Records
-    /// for other endpoints have none, and neither do those of `f3ba5ddf`.
+    /// Finds the route's coverage for the first of these endpoint identities that has one. Returns
+    /// `None` if the record is for other endpoints, or was written by the old release `f3ba5ddf`.
     #[inline]
     pub fn in_route(route: &'a Route, identities: &[Box<str>]) -> Option<Self> {
         identities.iter().find_map(|identity| {
             let mut entries = route.endpoints.iter();
             entries.find_map(|entry| {
-                let rest = entry.strip_prefix(PREFIX)?.strip_prefix(&**identity)?;
+                let rest = entry
+                    .strip_prefix(COVERAGE_PREFIX)?
+                    .strip_prefix(&**identity)?;
                 rest.strip_prefix('\0').map(Self)
             })
         })
     }
 
-    /// The entry of a route which says that an endpoint gets its records as they are.
+    /// Builds the route entry which says that this endpoint gets the record without downsampling or
+    /// aggregation.
     #[doc(hidden)]
-    pub fn whole(identity: &str) -> String {
+    pub fn unshaped_entry(identity: &str) -> String {
         entry(identity, None, false)
     }
 
@@ -114,20 +129,25 @@ impl<'a> Coverage<'a> {
         self.0.is_empty()
     }
 
-    /// The filter of such records. What cannot be read covers nothing.
+    /// Builds the filter for records with this coverage. If the coverage cannot be parsed, the
+    /// filter leaves nothing out.
     pub fn filter(self) -> RawFilter {
         let (shaping, is_thinned) = self.read().unwrap_or_default();
-        RawFilter::stated(shaping.into(), is_thinned)
+        RawFilter::from_coverage(shaping.into(), is_thinned)
     }
 
     /// The fingerprints of the rules that take the record.
     pub(crate) fn fingerprints(self) -> Vec<u64> {
-        let stated: Stated = serde_json::from_str(self.0).unwrap_or_default();
-        stated.rules.into_iter().map(|(own, _)| own).collect()
+        let stated: CoverageJson = serde_json::from_str(self.0).unwrap_or_default();
+        stated
+            .rules
+            .into_iter()
+            .map(|(fingerprint, _)| fingerprint)
+            .collect()
     }
 
     fn read(self) -> Option<(Shaping, bool)> {
-        let stated: Stated = serde_json::from_str(self.0).ok()?;
+        let stated: CoverageJson = serde_json::from_str(self.0).ok()?;
         let rule = |(fingerprint, selectors): (u64, Vec<String>)| {
             let selectors = selectors.iter().map(|text| Selector::parse(text).ok());
             Some(Arc::new(AggregationRule {
@@ -148,11 +168,14 @@ impl<'a> Coverage<'a> {
 
 fn entry(identity: &str, shaping: Option<&Arc<Shaping>>, is_thinned: bool) -> String {
     let rule = |rule: &Arc<AggregationRule>| {
-        let selectors = rule.selectors.iter().map(|one| one.as_str().to_owned());
+        let selectors = rule
+            .selectors
+            .iter()
+            .map(|selector| selector.as_str().to_owned());
         (rule.fingerprint, selectors.collect())
     };
     let shaping = shaping.filter(|shaping| is_thinned || !shaping.rules.is_empty());
-    let stated = shaping.map(|shaping| Stated {
+    let stated = shaping.map(|shaping| CoverageJson {
         is_thinned,
         keep_input: shaping.keep_input,
         drop_input: shaping.drop_input,
@@ -160,63 +183,79 @@ fn entry(identity: &str, shaping: Option<&Arc<Shaping>>, is_thinned: bool) -> St
     });
     // Serialising strings and numbers cannot fail.
     let text = stated.and_then(|stated| serde_json::to_string(&stated).ok());
-    format!("{PREFIX}{identity}\0{}", text.unwrap_or_default())
+    format!("{COVERAGE_PREFIX}{identity}\0{}", text.unwrap_or_default())
 }
 
-/// What has been decided for one record.
+/// How one record is to be downsampled and aggregated.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Hash)]
-pub(crate) struct Decisions {
-    pub(crate) facts: Option<Facts>,
-    /// A bit for each of `Addressees::intervals` that leaves it out.
-    pub(crate) thinned: u64,
+pub(crate) struct ShapingDecisions {
+    pub(crate) facts: Option<ScrapeFacts>,
+    /// Bit `n` is set if the `n`th downsampling interval in `RouteEndpoints::intervals` leaves the
+    /// record out.
+    pub(crate) dropped_by_mask: u64,
     /// Set if the record holds only the part of a scrape that this downsampling interval keeps.
-    pub(crate) only_for_ms: Option<u64>,
+    pub(crate) partial_for_interval_ms: Option<u64>,
 }
 
 /// The endpoints of one route.
 #[derive(Debug)]
-pub(crate) struct Addressees {
+pub(crate) struct RouteEndpoints {
     route: Weak<Route>,
-    /// Each with the identity that the route has for it.
-    endpoints: Vec<(Box<str>, Arc<Endpoint>)>,
+    /// Each endpoint, with the identity under which the route lists it.
+    endpoints: Vec<(Box<str>, Arc<EndpointConfig>)>,
     pub(crate) has_rules: bool,
-    /// Their different `downsampling_interval`s.
+    /// The distinct `downsampling_interval`s of the endpoints, in ms.
     pub(crate) intervals: Vec<u64>,
-    made: Vec<(Decisions, Arc<Route>)>,
+    /// A cache of the routes that `route_with` has built.
+    built_routes: Vec<(ShapingDecisions, Arc<Route>)>,
 }
 
-impl Addressees {
-    /// `route` with these decisions, in place of any that it has.
+impl RouteEndpoints {
+    /// Returns a version of `route` that states these decisions instead of any earlier ones.
     #[inline]
-    pub(crate) fn state(&mut self, route: &Route, decisions: Decisions) -> Arc<Route> {
-        let known = self.made.iter().position(|(own, _)| *own == decisions);
+    pub(crate) fn route_with(&mut self, route: &Route, decisions: ShapingDecisions) -> Arc<Route> {
+        let known = self
+            .built_routes
+            .iter()
+            .position(|(other_decisions, _)| *other_decisions == decisions);
         let index = known.unwrap_or_else(|| {
-            self.made.push((decisions, self.make(route, decisions)));
-            self.made.len() - 1
+            self.built_routes
+                .push((decisions, self.build_route(route, decisions)));
+            self.built_routes.len() - 1
         });
-        self.made[index].1.clone()
+        self.built_routes[index].1.clone()
     }
 
-    fn make(&self, route: &Route, decisions: Decisions) -> Arc<Route> {
-        let is_stated = |one: &str| one.starts_with(PREFIX) || one.starts_with(FACTS_PREFIX);
-        let others = route.endpoints.iter().filter(|one| !is_stated(one));
-        let others = others.filter(|_| decisions.only_for_ms.is_none());
-        let mut entries = Vec::from_iter(others.map(|one| one.to_string()));
+    fn build_route(&self, route: &Route, decisions: ShapingDecisions) -> Arc<Route> {
+        let is_stated =
+            |entry: &str| entry.starts_with(COVERAGE_PREFIX) || entry.starts_with(FACTS_PREFIX);
+        let others = route
+            .endpoints
+            .iter()
+            .filter(|endpoint| !is_stated(endpoint));
+        let others = others.filter(|_| decisions.partial_for_interval_ms.is_none());
+        let mut entries = Vec::from_iter(others.map(|entry| entry.to_string()));
         for (identity, endpoint) in &self.endpoints {
-            let interval_ms = endpoint.shaping().map_or(0, |own| own.downsampling_ms);
-            if decisions.only_for_ms == Some(interval_ms) {
+            let interval_ms = endpoint
+                .shaping
+                .as_ref()
+                .map_or(0, |shaping| shaping.downsampling_ms);
+            if decisions.partial_for_interval_ms == Some(interval_ms) {
                 entries.push(identity.to_string());
-                entries.extend(Division::route_entry(endpoint).map(String::from));
-            } else if decisions.only_for_ms.is_some() {
+                entries.extend(SeriesDivision::route_entry(endpoint).map(String::from));
+            } else if decisions.partial_for_interval_ms.is_some() {
                 continue;
             }
-            let bit = self.intervals.iter().position(|own| *own == interval_ms);
-            let is_thinned = bit.is_some_and(|bit| decisions.thinned >> bit & 1 == 1);
-            entries.push(entry(identity, endpoint.shaping(), is_thinned));
+            let bit = self
+                .intervals
+                .iter()
+                .position(|interval| *interval == interval_ms);
+            let is_thinned = bit.is_some_and(|bit| decisions.dropped_by_mask >> bit & 1 == 1);
+            entries.push(entry(identity, endpoint.shaping.as_ref(), is_thinned));
         }
         let facts = decisions
             .facts
-            .and_then(|own| serde_json::to_string(&own).ok());
+            .and_then(|facts| serde_json::to_string(&facts).ok());
         entries.extend(facts.map(|text| format!("{FACTS_PREFIX}{text}")));
         entries.sort_unstable();
         entries.dedup();
@@ -226,55 +265,66 @@ impl Addressees {
 
 /// Finds the endpoints of the routes of one shard's new records.
 #[derive(Debug, Default)]
-pub(crate) struct Routes {
-    /// By identity. Former ones count too, because targets get their new route a moment after an
-    /// endpoint has got a new identity.
-    endpoints: AHashMap<Box<str>, Arc<Endpoint>>,
-    known: AHashMap<Id, Addressees>,
+pub(crate) struct RouteCache {
+    /// The endpoints by identity. Former identities are included, because after an endpoint's
+    /// identity changes, targets keep their old route for a moment.
+    endpoints: AHashMap<Box<str>, Arc<EndpointConfig>>,
+    by_route_id: AHashMap<Id, RouteEndpoints>,
 }
 
-impl Routes {
-    pub(crate) fn new(endpoints: &[Arc<Endpoint>]) -> Self {
-        let former = (endpoints.iter())
-            .flat_map(|one| one.former_identities.iter().map(move |it| (it, one)));
-        let all = former
-            .rev()
-            .chain(endpoints.iter().map(|one| (&one.identity, one)));
+impl RouteCache {
+    pub(crate) fn new(endpoints: &[Arc<EndpointConfig>]) -> Self {
+        let former = endpoints.iter().flat_map(|endpoint| {
+            endpoint
+                .former_identities
+                .iter()
+                .map(move |former_identity| (former_identity, endpoint))
+        });
+        let all = former.rev().chain(
+            endpoints
+                .iter()
+                .map(|endpoint| (&endpoint.identity, endpoint)),
+        );
         Self {
             endpoints: all
-                .map(|(name, one)| (name.as_str().into(), one.clone()))
+                .map(|(name, endpoint)| (name.as_str().into(), endpoint.clone()))
                 .collect(),
-            known: AHashMap::new(),
+            by_route_id: AHashMap::new(),
         }
     }
 
-    pub(crate) fn of(&mut self, route: &Arc<Route>) -> &mut Addressees {
-        self.known.entry(route.id).or_insert_with(|| {
+    pub(crate) fn endpoints_of(&mut self, route: &Arc<Route>) -> &mut RouteEndpoints {
+        self.by_route_id.entry(route.id).or_insert_with(|| {
             let named = |name| self.endpoints.get_key_value::<Box<str>>(name);
             let endpoints = Vec::from_iter(
                 route
                     .identities()
                     .filter_map(named)
-                    .map(|(name, one)| (name.clone(), one.clone())),
+                    .map(|(name, endpoint)| (name.clone(), endpoint.clone())),
             );
-            let shapings = || endpoints.iter().filter_map(|(_, one)| one.shaping());
-            let mut intervals = Vec::from_iter(shapings().map(|own| own.downsampling_ms));
+            let shapings = || {
+                endpoints
+                    .iter()
+                    .filter_map(|(_, endpoint)| endpoint.shaping.as_ref())
+            };
+            let mut intervals = Vec::from_iter(shapings().map(|shaping| shaping.downsampling_ms));
             intervals.retain(|ms| *ms > 0);
             intervals.sort_unstable();
             intervals.dedup();
             intervals.truncate(u64::BITS as usize);
-            Addressees {
+            RouteEndpoints {
                 route: Arc::downgrade(route),
-                has_rules: shapings().any(|own| !own.rules.is_empty()),
+                has_rules: shapings().any(|shaping| !shaping.rules.is_empty()),
                 intervals,
                 endpoints,
-                made: Vec::new(),
+                built_routes: Vec::new(),
             }
         })
     }
 
     /// Forgets the routes that are no longer used.
     pub(crate) fn sweep(&mut self) {
-        self.known.retain(|_, own| own.route.strong_count() > 0);
+        self.by_route_id
+            .retain(|_, addressees| addressees.route.strong_count() > 0);
     }
 }

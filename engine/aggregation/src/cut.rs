@@ -1,11 +1,12 @@
-//! Makes a record of some of another's samples.
+//! Builds a record from a subset of another record's samples.
 
 use ringscrape_wal::definition::Layout;
 use ringscrape_wal::scrape::{OptionalColumns, Scrape};
 use std::ops::Range;
 use std::sync::Arc;
 
-/// A record with only the samples at the positions in `ranges`, which are the series of `layout`.
+/// Copies the samples at the positions in `ranges` into a new record. `layout` must list exactly
+/// their series.
 pub(crate) fn cut_record(scrape: &Scrape, layout: Arc<Layout>, ranges: &[Range<u32>]) -> Scrape {
     let mut values = Vec::with_capacity(layout.len as usize);
     for range in ranges {
@@ -20,12 +21,13 @@ pub(crate) fn cut_record(scrape: &Scrape, layout: Arc<Layout>, ranges: &[Range<u
         layout,
         values,
         stale: Box::default(),
-        sides: sides.map(|sides| Box::new(cut_sides(sides, ranges))),
+        sides: sides.map(|sides| Box::new(cut_columns(sides, ranges))),
     }
 }
 
-/// The columns of the values at the positions in `ranges`, which are numbered anew.
-fn cut_sides(sides: &OptionalColumns, ranges: &[Range<u32>]) -> OptionalColumns {
+/// Reduces the optional columns to the samples at the positions in `ranges`, and renumbers their
+/// indexes.
+fn cut_columns(sides: &OptionalColumns, ranges: &[Range<u32>]) -> OptionalColumns {
     let starts = ranges.iter().scan(0, |next, range| {
         Some(std::mem::replace(next, *next + range.len() as u32))
     });
@@ -34,12 +36,14 @@ fn cut_sides(sides: &OptionalColumns, ranges: &[Range<u32>]) -> OptionalColumns 
         let at = ranges.partition_point(|range| range.end <= *index);
         let range = ranges.get(at).filter(|range| range.contains(index));
         range
-            .inspect(|own| *index = starts[at] + (*index - own.start))
+            .inspect(|range| *index = starts[at] + (*index - range.start))
             .is_some()
     };
     let mut sides = sides.clone();
     sides.timestamps.retain_mut(|side| moves(&mut side.index));
-    (sides.start_timestamps).retain_mut(|side| moves(&mut side.index));
+    sides
+        .start_timestamps
+        .retain_mut(|side| moves(&mut side.index));
     sides.exemplars.retain_mut(|side| moves(&mut side.index));
     sides.histograms.retain_mut(|side| moves(&mut side.index));
     sides.skipped.retain_mut(moves);

@@ -1,22 +1,23 @@
 //! Works out one group's results from its cell, and keeps its running totals.
 
-use crate::cell::{Cell, Kind};
+use crate::cell::{Cell, OutputKind};
 use crate::histogram::Histogram;
 use ringscrape_model::relabel::shaping::{AggregationRule, Output};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-/// From here on a float no longer holds every whole number, so a running total starts again at 0.
+/// Above this value an `f64` cannot represent every integer, so a running total restarts at 0.
 const TOTAL_MAX: f64 = (1_u64 << 53) as f64;
 
-/// What the last interval has given for a series.
+/// What the last update has produced for a series of results.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) enum State {
+pub(crate) enum SeriesState {
     Sample,
-    /// The first sample of a running total. A 0 goes before it, or `increase()` would miss it.
+    /// The first sample of a running total. A 0 is written before it, or `increase()` would miss
+    /// it.
     First,
-    /// Nothing, because only other outputs were worked out.
+    /// No sample, because the update computed only outputs of other kinds.
     Quiet,
     /// A staleness marker.
     Ended,
@@ -24,10 +25,10 @@ pub(crate) enum State {
 
 /// One series of results.
 #[derive(Debug, Serialize, Deserialize)]
-pub(crate) struct Series {
-    /// The index of its output in the rule, and of its quantile or bucket.
+pub(crate) struct ResultSeries {
+    /// The index of the series' output in the rule, and the index of its quantile or bucket.
     pub(crate) slot: (u8, u16),
-    pub(crate) state: State,
+    pub(crate) state: SeriesState,
     pub(crate) value: f64,
     pub(crate) histogram: Option<Box<Histogram>>,
 }
@@ -38,19 +39,20 @@ struct Totals {
     floats: Vec<(u8, f64)>,
     histograms: Vec<(u8, Option<Histogram>)>,
     buckets: BTreeMap<u16, u64>,
-    /// The former values of those that have risen in the last interval, after a time without
-    /// results.
+    /// The previous values of the totals that rose in the last interval after a time without
+    /// results. They are written once more before the new values.
     #[serde(skip)]
-    resumed: Vec<Series>,
+    resumed: Vec<ResultSeries>,
 }
 
-/// One group of the whole process.
+/// The results and running totals of one group, across all shards.
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) struct Group {
     pub(crate) labels: Arc<[u8]>,
-    /// The series that the receiver has no staleness marker for, or has just got one; by slot.
-    pub(crate) series: Vec<Series>,
-    /// For how long it has had no input, not even one that has ended.
+    /// The series that are live at the receiver, or were marked stale by the last update, sorted by
+    /// `slot`.
+    pub(crate) series: Vec<ResultSeries>,
+    /// For how long the group has had no inputs at all, not even ended ones.
     pub(crate) idle_ms: u64,
     totals: Option<Box<Totals>>,
 }
@@ -69,66 +71,82 @@ impl Group {
         self.totals.is_some()
     }
 
-    /// See `Totals::resumed`.
-    pub(crate) fn resumed(&self) -> &[Series] {
+    /// The previous values of the totals that resume after a pause; see `Totals::resumed`.
+    pub(crate) fn resumed(&self) -> &[ResultSeries] {
         match &self.totals {
             Some(totals) if !self.series.is_empty() => &totals.resumed,
             _ => &[],
         }
     }
 
-    /// A group whose results of these kinds are all staleness markers. It lacks the buckets of
-    /// `histogram_bucket`, which only the node that has counted them knows.
-    pub(crate) fn ended(labels: Arc<[u8]>, rule: &AggregationRule, kinds: &[Kind]) -> Self {
+    /// Builds a group with staleness markers for all outputs of these kinds. It omits
+    /// `histogram_bucket`, because only the node that has counted the buckets knows which exist.
+    pub(crate) fn with_markers(
+        labels: Arc<[u8]>,
+        rule: &AggregationRule,
+        kinds: &[OutputKind],
+    ) -> Self {
         let mut group = Self::new(labels);
         for (index, output) in (0..).zip(&rule.outputs) {
             let count = match output {
-                _ if !kinds.contains(&Kind::of(*output)) => 0,
+                _ if !kinds.contains(&OutputKind::of(*output)) => 0,
                 Output::HistogramBucket => 0,
                 Output::Quantiles => rule.quantiles.len() as u16,
                 _ => 1,
             };
-            (0..count)
-                .for_each(|number| group.set((index, number), 0.0, false).state = State::Ended);
+            (0..count).for_each(|number| {
+                group.set((index, number), 0.0, false).state = SeriesState::Ended
+            });
         }
         group
     }
 
-    /// Works out the results of these kinds. One without a value ends, as that of a recording rule
-    /// does. Returns whether a series has begun or ended.
+    /// Computes the outputs of these kinds. A series that gets no value is marked stale, as with a
+    /// recording rule. Returns whether any series has begun or ended.
     pub(crate) fn update(
         &mut self,
         rule: &AggregationRule,
         mut cell: Cell,
-        kinds: &[Kind],
+        kinds: &[OutputKind],
     ) -> bool {
-        self.series.retain(|series| series.state != State::Ended);
+        self.series
+            .retain(|series| series.state != SeriesState::Ended);
         if let Some(totals) = &mut self.totals {
             totals.resumed = Vec::new();
         }
-        let (before, is_active) = (self.series.len(), cell.inputs > 0 || cell.has_samples());
-        let is_due = |output: &Output| kinds.contains(&Kind::of(*output));
+        let before = self.series.len();
+        let is_active = cell.inputs > 0 || cell.has_samples();
+        let is_due = |output: &Output| kinds.contains(&OutputKind::of(*output));
         for series in &mut self.series {
             series.state = match rule
                 .outputs
                 .get(usize::from(series.slot.0))
                 .is_none_or(is_due)
             {
-                true => State::Ended,
-                false => State::Quiet,
+                true => SeriesState::Ended,
+                false => SeriesState::Quiet,
             };
             series.histogram = None;
         }
         for (index, output) in (0..).zip(&rule.outputs) {
             if is_active && is_due(output) {
-                self.work_out(rule, (index, *output), &mut cell);
+                self.compute_output(rule, index, *output, &mut cell);
             }
         }
-        let has_ended = self.series.iter().any(|own| own.state == State::Ended);
+        let has_ended = self
+            .series
+            .iter()
+            .any(|series| series.state == SeriesState::Ended);
         has_ended || self.series.len() != before
     }
 
-    fn work_out(&mut self, rule: &AggregationRule, (index, output): (u8, Output), cell: &mut Cell) {
+    fn compute_output(
+        &mut self,
+        rule: &AggregationRule,
+        index: u8,
+        output: Output,
+        cell: &mut Cell,
+    ) {
         let slot = (index, 0);
         let with_firsts = matches!(output, Output::Total | Output::Increase);
         let increase = cell.increase + if with_firsts { cell.firsts } else { 0.0 };
@@ -176,7 +194,7 @@ impl Group {
 
     /// Source: valyala/histogram histogram.go, which vmagent uses.
     fn set_quantiles(&mut self, rule: &AggregationRule, index: u8, cell: &mut Cell) {
-        let drawn = cell.drawn();
+        let drawn = cell.quantile_samples();
         for (number, bits) in (0..).zip(&rule.quantiles) {
             let value = match f64::from_bits(*bits) {
                 0.0 => cell.min,
@@ -190,46 +208,56 @@ impl Group {
     fn add_to_total(&mut self, index: u8, increase: f64, histogram: Option<Histogram>) {
         let is_silent = self.find((index, 0)).is_err();
         let totals = self.totals.get_or_insert_default();
-        if histogram.is_some() || totals.histograms.iter().any(|(own, _)| *own == index) {
+        if histogram.is_some()
+            || totals
+                .histograms
+                .iter()
+                .any(|(output_index, _)| *output_index == index)
+        {
             let total = entry(&mut totals.histograms, index);
             let was_zero = total.as_ref().is_none_or(|total| total.count == 0.0);
             let former = total.as_ref().filter(|_| is_silent && !was_zero).cloned();
-            // With other custom buckets, the total starts again.
+            // If the custom buckets have changed, the total restarts from this increase.
             if let Some(more) = histogram.filter(|more| !more.clone().add_to(total)) {
                 *total = Some(more);
             }
             if let Some(total) = total.clone() {
                 if let Some(former) = former.filter(|former| former.count != total.count) {
-                    self.resume((index, 0), former.count, Some(former));
+                    self.add_resumed_total((index, 0), former.count, Some(former));
                 }
                 self.set_histogram((index, 0), total, was_zero);
             }
             return;
         }
         let total = entry(&mut totals.floats, index);
-        let (former, value) = (*total, *total + increase);
+        let former = *total;
+        let value = *total + increase;
         *total = if value.abs() < TOTAL_MAX { value } else { 0.0 };
         self.set_total((index, 0), former, value);
     }
 
     fn set_total(&mut self, slot: (u8, u16), former: f64, value: f64) {
         if former != 0.0 && former != value && self.find(slot).is_err() {
-            self.resume(slot, former, None);
+            self.add_resumed_total(slot, former, None);
         }
         self.set(slot, value, former == 0.0);
     }
 
-    fn resume(&mut self, slot: (u8, u16), value: f64, histogram: Option<Histogram>) {
-        self.totals.get_or_insert_default().resumed.push(Series {
-            slot,
-            state: State::Sample,
-            value,
-            histogram: histogram.map(Box::new),
-        });
+    fn add_resumed_total(&mut self, slot: (u8, u16), value: f64, histogram: Option<Histogram>) {
+        self.totals
+            .get_or_insert_default()
+            .resumed
+            .push(ResultSeries {
+                slot,
+                state: SeriesState::Sample,
+                value,
+                histogram: histogram.map(Box::new),
+            });
     }
 
     fn find(&self, slot: (u8, u16)) -> Result<usize, usize> {
-        self.series.binary_search_by_key(&slot, |own| own.slot)
+        self.series
+            .binary_search_by_key(&slot, |series| series.slot)
     }
 
     fn add_to_buckets(&mut self, index: u8, cell: &mut Cell) {
@@ -251,13 +279,13 @@ impl Group {
     }
 
     /// `was_zero` says that the value is a running total, which was 0 before this interval.
-    fn set(&mut self, slot: (u8, u16), value: f64, was_zero: bool) -> &mut Series {
+    fn set(&mut self, slot: (u8, u16), value: f64, was_zero: bool) -> &mut ResultSeries {
         let found = self.find(slot);
-        let series = Series {
+        let series = ResultSeries {
             slot,
             state: match found.is_err() && was_zero && value != 0.0 {
-                true => State::First,
-                false => State::Sample,
+                true => SeriesState::First,
+                false => SeriesState::Sample,
             },
             value,
             histogram: None,
@@ -283,7 +311,9 @@ fn histogram_increase(cell: &Cell, with_firsts: bool) -> Option<Histogram> {
 }
 
 fn entry<T: Default>(list: &mut Vec<(u8, T)>, index: u8) -> &mut T {
-    let at = list.iter().position(|(own, _)| *own == index);
+    let at = list
+        .iter()
+        .position(|(output_index, _)| *output_index == index);
     let at = at.unwrap_or_else(|| {
         list.reserve_exact(1);
         list.push((index, T::default()));

@@ -10,9 +10,9 @@ use ringscrape_model::settings::CUSTOM_BUCKETS_SCHEMA;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 
-/// The field numbers of the spans of the negative and the positive buckets. The deltas and the
-/// counts follow each.
-const SPANS: [u64; 2] = [8, 11];
+/// The protobuf field numbers of `negative_spans` and `positive_spans`. The next two numbers after
+/// each are the fields for its deltas and its counts.
+const SPAN_FIELDS: [u64; 2] = [8, 11];
 const HINT_GAUGE: u64 = 3;
 
 /// A native histogram with counts as floats.
@@ -25,7 +25,7 @@ pub(crate) struct Histogram {
     zero_count: f64,
     /// The negative and the positive buckets that are not empty, by index.
     sides: [BTreeMap<i32, f64>; 2],
-    /// The bounds of custom buckets, packed.
+    /// The bounds of custom buckets, as a packed protobuf field.
     custom_values: Vec<u8>,
     pub(crate) is_gauge: bool,
 }
@@ -33,22 +33,25 @@ pub(crate) struct Histogram {
 impl Histogram {
     /// Reads a `Histogram` message of remote write.
     pub(crate) fn decode(bytes: &[u8]) -> Result<Self, Malformed> {
-        let mut own = Self::default();
-        let (mut spans, mut counts) = ([Vec::new(), Vec::new()], [Vec::new(), Vec::new()]);
+        let mut histogram = Self::default();
+        let mut spans = [Vec::new(), Vec::new()];
+        let mut counts = [Vec::new(), Vec::new()];
         for field in Fields::new(bytes) {
             let (number, value) = field?;
-            let side = usize::from(number >= SPANS[1]);
+            let side = usize::from(number >= SPAN_FIELDS[1]);
             match number {
-                1 => own.count = value.varint()? as f64,
-                2 => own.count = value.double()?,
-                3 => own.sum = value.double()?,
-                4 => own.schema = unzigzag(value.varint()?) as i32,
-                5 => own.zero_threshold = value.double()?,
-                6 => own.zero_count = value.varint()? as f64,
-                7 => own.zero_count = value.double()?,
+                1 => histogram.count = value.varint()? as f64,
+                2 => histogram.count = value.double()?,
+                3 => histogram.sum = value.double()?,
+                4 => histogram.schema = unzigzag(value.varint()?) as i32,
+                5 => histogram.zero_threshold = value.double()?,
+                6 => histogram.zero_count = value.varint()? as f64,
+                7 => histogram.zero_count = value.double()?,
                 8 | 11 => spans[side].push(span(value.bytes()?)?),
                 9 | 12 => {
-                    let (bytes, mut at, mut count) = (value.bytes()?, 0, 0_i64);
+                    let bytes = value.bytes()?;
+                    let mut at = 0;
+                    let mut count = 0_i64;
                     while at < bytes.len() {
                         count = count.wrapping_add(unzigzag(get_varint(bytes, &mut at)?));
                         counts[side].push(count as f64);
@@ -58,13 +61,14 @@ impl Histogram {
                     let packed = value.bytes()?.as_chunks().0.iter();
                     counts[side].extend(packed.map(|bytes| f64::from_le_bytes(*bytes)));
                 }
-                14 => own.is_gauge = value.varint()? == HINT_GAUGE,
-                16 => own.custom_values = value.bytes()?.to_vec(),
+                14 => histogram.is_gauge = value.varint()? == HINT_GAUGE,
+                16 => histogram.custom_values = value.bytes()?.to_vec(),
                 _ => {}
             }
         }
-        for ((side, spans), counts) in own.sides.iter_mut().zip(spans).zip(counts) {
-            let (mut index, mut counts) = (0_i32, counts.into_iter());
+        for ((side, spans), counts) in histogram.sides.iter_mut().zip(spans).zip(counts) {
+            let mut index = 0_i32;
+            let mut counts = counts.into_iter();
             for (offset, len) in spans {
                 index = index.wrapping_add(offset);
                 for count in counts.by_ref().take(len) {
@@ -75,10 +79,10 @@ impl Histogram {
                 }
             }
         }
-        Ok(own)
+        Ok(histogram)
     }
 
-    /// Writes the message, without a timestamp.
+    /// Encodes a `Histogram` message of remote write, without a timestamp.
     pub(crate) fn encode(&self) -> Box<[u8]> {
         let mut out = Vec::new();
         put_double(&mut out, 2, self.count);
@@ -86,7 +90,7 @@ impl Histogram {
         put_number(&mut out, 4, zigzag(self.schema.into()));
         put_double(&mut out, 5, self.zero_threshold);
         put_double(&mut out, 7, self.zero_count);
-        for (side, field) in self.sides.iter().zip(SPANS) {
+        for (side, field) in self.sides.iter().zip(SPAN_FIELDS) {
             let indexes = Vec::from_iter(side.keys().map(|index| i64::from(*index)));
             let mut next = 0;
             for run in indexes.chunk_by(|a, b| a + 1 == *b) {
@@ -111,7 +115,7 @@ impl Histogram {
     }
 
     /// A histogram with the same bounds and no observations.
-    pub(crate) fn emptied(&self) -> Self {
+    pub(crate) fn empty_copy(&self) -> Self {
         Self {
             schema: self.schema,
             zero_threshold: self.zero_threshold,
@@ -120,7 +124,8 @@ impl Histogram {
         }
     }
 
-    /// Adds this to `sum`. Returns false, and changes nothing, if their buckets do not fit.
+    /// Adds this histogram to `sum`. Returns false, and changes nothing, if their buckets are
+    /// incompatible.
     pub(crate) fn add_to(self, sum: &mut Option<Self>) -> bool {
         match sum {
             Some(sum) => sum.add(self, 1.0),
@@ -132,7 +137,7 @@ impl Histogram {
     }
 
     /// What was observed since `before`, or `None` if the histogram has been reset.
-    pub(crate) fn since(&self, before: Self) -> Option<Self> {
+    pub(crate) fn increase_since(&self, before: Self) -> Option<Self> {
         let is_finer = self.schema > before.schema || self.zero_threshold < before.zero_threshold;
         let mut rest = self.clone();
         let fits = !is_finer && rest.add(before, -1.0);
@@ -142,7 +147,7 @@ impl Histogram {
     }
 
     fn add(&mut self, mut other: Self, sign: f64) -> bool {
-        let is_custom = |one: &Self| one.schema == CUSTOM_BUCKETS_SCHEMA;
+        let is_custom = |histogram: &Self| histogram.schema == CUSTOM_BUCKETS_SCHEMA;
         if is_custom(self) != is_custom(&other) || self.custom_values != other.custom_values {
             return false;
         }
@@ -152,12 +157,12 @@ impl Histogram {
             || other.zero_threshold < self.zero_threshold
         {
             match self.zero_threshold < other.zero_threshold {
-                true => self.widen_zero(other.zero_threshold),
-                false => other.widen_zero(self.zero_threshold),
+                true => self.widen_zero_bucket(other.zero_threshold),
+                false => other.widen_zero_bucket(self.zero_threshold),
             }
         }
-        self.reduce(schema);
-        other.reduce(schema);
+        self.reduce_resolution(schema);
+        other.reduce_resolution(schema);
         self.count += sign * other.count;
         self.sum += sign * other.sum;
         self.zero_count += sign * other.zero_count;
@@ -174,7 +179,7 @@ impl Histogram {
         true
     }
 
-    fn reduce(&mut self, schema: i32) {
+    fn reduce_resolution(&mut self, schema: i32) {
         let steps = self.schema.abs_diff(schema).min(31);
         for side in self.sides.iter_mut().filter(|_| steps > 0) {
             for (index, count) in std::mem::take(side) {
@@ -186,7 +191,7 @@ impl Histogram {
     }
 
     /// Moves the buckets that begin below `threshold` into the zero bucket.
-    fn widen_zero(&mut self, threshold: f64) {
+    fn widen_zero_bucket(&mut self, threshold: f64) {
         let width = (-f64::from(self.schema)).exp2();
         self.zero_threshold = threshold;
         for side in &mut self.sides {
@@ -258,10 +263,10 @@ pub(crate) mod tests {
     fn a_bucket_that_shrinks_is_a_reset_and_a_lower_resolution_is_not() {
         let before = histogram(1, &[(1, 2.0), (2, 3.0)]);
         assert_eq!(
-            histogram(1, &[(1, 1.0), (2, 9.0)]).since(before.clone()),
+            histogram(1, &[(1, 1.0), (2, 9.0)]).increase_since(before.clone()),
             None
         );
-        let coarser = histogram(0, &[(1, 6.0)]).since(before);
+        let coarser = histogram(0, &[(1, 6.0)]).increase_since(before);
         assert_eq!(coarser, Some(histogram(0, &[(1, 1.0)])));
     }
 }

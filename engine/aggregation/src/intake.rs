@@ -1,14 +1,14 @@
-//! Decides, before a shard logs a scrape, what downsampling and the rules take of it. Also logs the
-//! notes about targets that come and go.
+//! Decides, before a shard appends a scrape to its WAL, what downsampling keeps of the scrape and
+//! which rules take it. Also appends the notes about targets that arrive and leave.
 
 use crate::baseline::Baseline;
-use crate::collector::Parcel;
-use crate::coverage::{Decisions, Facts, Routes, Standing};
-use crate::downsampling::{Kept, Thinning};
-use crate::record::{self, Note, Notes};
+use crate::collector::StateSnapshot;
+use crate::coverage::{RouteCache, ScrapeFacts, ScrapeHistory, ShapingDecisions};
+use crate::downsampling::{Downsampler, KeptSamples};
+use crate::record::{self, Note, NoteBuilder};
 use crate::rules::Settings;
 use ahash::AHashMap;
-use ringscrape_model::settings::Endpoint;
+use ringscrape_model::settings::EndpointConfig;
 use ringscrape_wal::definition::Target;
 use ringscrape_wal::log::ShardLog;
 use ringscrape_wal::scrape::Scrape;
@@ -16,16 +16,17 @@ use std::collections::VecDeque;
 use std::num::NonZeroU64;
 use std::sync::Arc;
 
-/// How long a handover may take to reach the next owner, and to get its parcels before that.
-pub(crate) const HANDOVER_MS: i64 = 2_000;
-/// For how long a handed-over target counts here if it is not assigned. The cluster finds out
-/// sooner whether it still exists.
-const UNASSIGNED_MS: i64 = 15_000;
+/// The longest time that a handover waits for its snapshots. It is also the time allowed for a
+/// handover to reach the next owner.
+pub(crate) const HANDOVER_TIMEOUT_MS: i64 = 2_000;
+/// For how long a target counts on this node after its handover has arrived, if no assignment
+/// follows. The cluster needs less time to find out whether the target still exists.
+const UNASSIGNED_TIMEOUT_MS: i64 = 15_000;
 
-/// The target of a scrape.
+/// What the intake needs to know about the target of a scrape.
 #[derive(Debug, Clone, Copy, Default)]
 pub struct Scraped {
-    /// A hash of the settings that can rename or reveal its series.
+    /// A hash of the settings that can rename the target's series or expose additional ones.
     pub settings: u64,
     /// Its scrape interval.
     pub interval_ms: i64,
@@ -33,74 +34,81 @@ pub struct Scraped {
     pub timeout_ms: i64,
     /// Whether it is a second or later replica.
     pub is_replica: bool,
-    /// Whether each node scrapes it, so that the inputs of other nodes are not its own.
+    /// Whether the target's job is not clustered. Every node then scrapes the target itself, and no
+    /// state moves between nodes.
     pub is_local: bool,
 }
 
 /// What is known of one target.
 #[derive(Debug, Clone, Default)]
-struct Known {
+struct TargetState {
     /// The `Scraped::settings` of the last successful scrape.
     settings: u64,
-    standing: Standing,
-    /// As in `Facts`.
+    history: ScrapeHistory,
+    /// See `ScrapeFacts::usual_for`.
     usual_for: Option<NonZeroU64>,
-    /// Set once a note says that the target has left or is removed. An assignment that begins
-    /// before this time cancels the note.
+    /// Set once a note says that the target has left or is removed. An assignment that begins by
+    /// this time cancels that note.
     gone_ms: Option<i64>,
     /// Whether the target's handover has arrived, but its assignment has not.
     is_unassigned: bool,
-    /// When the latest such handover arrived.
+    /// When a handover last arrived ahead of the target's assignment.
     arrived_ms: i64,
-    /// By `downsampling_interval`.
-    thinnings: Vec<(u64, Thinning)>,
+    /// The downsampling state for each `downsampling_interval`, in ms.
+    downsamplers: Vec<(u64, Downsampler)>,
 }
 
-/// A handover that waits for its parcels.
+/// A handover that waits for its snapshots.
 #[derive(Debug)]
-struct Leaving {
+struct PendingHandover {
     to: Arc<str>,
     scrape: Arc<Scrape>,
-    /// `Known::seen_settings`.
+    /// The target's `TargetState::seen_settings` when it left.
     settings: Option<u64>,
+    /// When to stop waiting for the snapshots. `i64::MIN` means that the handover can be sent now.
     due_ms: i64,
 }
 
-/// One shard's decisions.
+/// Decides how one shard's scrapes are downsampled and aggregated, and tracks the targets for that
+/// purpose.
 #[derive(Debug, Default)]
 pub struct Intake {
-    endpoints: Arc<[Arc<Endpoint>]>,
-    routes: Routes,
+    endpoints: Arc<[Arc<EndpointConfig>]>,
+    routes: RouteCache,
     /// The serial number of the newest rule.
-    serial: u64,
+    newest_serial: u64,
     /// `None` without rules.
-    notes: Option<Notes>,
-    targets: AHashMap<u64, Known>,
-    /// The targets that have been handed over before they were assigned, and when.
+    notes: Option<NoteBuilder>,
+    targets: AHashMap<u64, TargetState>,
+    /// The key and arrival time of each handover that came before its target's assignment, oldest
+    /// first.
     unassigned: VecDeque<(u64, i64)>,
-    leaving: Vec<Leaving>,
+    leaving: Vec<PendingHandover>,
 }
 
 impl Intake {
-    /// Applies these settings to the scrapes that are logged from now on.
+    /// Applies these settings to the scrapes that are appended from now on.
     pub fn configure(&mut self, settings: &Settings) {
         if self.endpoints != settings.endpoints {
             self.endpoints = settings.endpoints.clone();
-            self.routes = Routes::new(&self.endpoints);
+            self.routes = RouteCache::new(&self.endpoints);
         }
         let serial = settings.rules.iter().map(|rule| rule.serial).max();
-        if let Some(serial) = serial.filter(|serial| *serial > self.serial) {
-            let before = NonZeroU64::new(std::mem::replace(&mut self.serial, serial));
+        if let Some(serial) = serial.filter(|serial| *serial > self.newest_serial) {
+            let before = NonZeroU64::new(std::mem::replace(&mut self.newest_serial, serial));
             let usual = self
                 .targets
                 .values_mut()
-                .filter(|own| own.standing == Standing::Usual);
-            usual.for_each(|own| (own.standing, own.usual_for) = (Standing::First, before));
+                .filter(|known| known.history == ScrapeHistory::Usual);
+            usual.for_each(|known| {
+                known.history = ScrapeHistory::First;
+                known.usual_for = before;
+            });
         }
         self.notes = serial.map(|_| self.notes.take().unwrap_or_default());
     }
 
-    /// Takes over what a retired shard knew of the targets whose key `is_own`. Call it after
+    /// Copies a retired shard's state for the targets that `is_own` selects by key. Call it after
     /// `configure`.
     #[doc(hidden)]
     pub fn inherit(&mut self, old: &Self, is_own: &dyn Fn(u64) -> bool) {
@@ -116,24 +124,26 @@ impl Intake {
         self.notes.is_some()
     }
 
-    /// Returns the record to append to the `log`, with the decisions in its route. Appends those
-    /// that go before it.
+    /// Returns the scrape with the downsampling and aggregation decisions added to its route, for
+    /// the caller to append. Any records that must precede the scrape are appended to `wal` here.
     #[inline]
     pub fn decide(
         &mut self,
         mut scrape: Scrape,
         target: impl FnOnce() -> Scraped,
-        log: &mut ShardLog,
+        wal: &mut ShardLog,
         now_ms: i64,
     ) -> Scrape {
-        let (route, mut decisions) = (scrape.route.clone(), Decisions::default());
-        let addressees = self.routes.of(&route);
+        let route = scrape.route.clone();
+        let mut decisions = ShapingDecisions::default();
+        let addressees = self.routes.endpoints_of(&route);
         let is_shaped = addressees.has_rules || !addressees.intervals.is_empty();
-        let is_scrape = is_shaped && scrape.layout.len > 0 && !record::is_zeros(&scrape);
+        let is_scrape = is_shaped && scrape.layout.len > 0 && !record::is_start_zeros(&scrape);
         if scrape.layout.len == 0
             && let Some(known) = self.targets.get_mut(&scrape.target.key)
         {
-            // Its series end, so nobody takes it over.
+            // The record has only staleness markers, so the target has ended and will get no next
+            // owner.
             known.gone_ms = Some(i64::MAX);
         }
         let mut known = is_scrape.then(|| self.targets.entry(scrape.target.key).or_default());
@@ -141,52 +151,56 @@ impl Intake {
             let target = target();
             let facts = facts(&scrape, target, known.as_deref_mut());
             if let Some(notes) = &self.notes
-                && !matches!(facts.standing, Standing::Usual | Standing::Ignored)
+                && !matches!(
+                    facts.standing,
+                    ScrapeHistory::Usual | ScrapeHistory::Ignored
+                )
                 && record::is_up(&scrape)
             {
                 let note = Note::Settings(target.settings);
-                log.append(notes.record(scrape.target.key, &note, now_ms), now_ms);
+                wal.append(notes.record(scrape.target.key, &note, now_ms), now_ms);
             }
             decisions.facts = Some(facts);
         }
         if let Some(known) = known {
             known
-                .thinnings
+                .downsamplers
                 .retain(|(own_ms, _)| addressees.intervals.contains(own_ms));
             for bit in 0..addressees.intervals.len() {
                 let interval_ms = addressees.intervals[bit];
                 let kept = known
-                    .thinning(interval_ms)
+                    .downsampler(interval_ms)
                     .keep(&scrape, interval_ms as i64);
-                decisions.thinned |= u64::from(!matches!(kept, Kept::All)) << bit;
-                if let Kept::Some(mut part) = kept {
-                    let for_part = Decisions {
-                        facts: decisions.facts.map(|own| Facts {
-                            standing: Standing::Ignored,
-                            ..own
+                decisions.dropped_by_mask |= u64::from(!matches!(kept, KeptSamples::All)) << bit;
+                if let KeptSamples::Some(mut part) = kept {
+                    let for_part = ShapingDecisions {
+                        facts: decisions.facts.map(|facts| ScrapeFacts {
+                            standing: ScrapeHistory::Ignored,
+                            ..facts
                         }),
-                        thinned: 0,
-                        only_for_ms: Some(interval_ms),
+                        dropped_by_mask: 0,
+                        partial_for_interval_ms: Some(interval_ms),
                     };
-                    part.route = addressees.state(&route, for_part);
-                    // With an id of its own, it does not make the scrape a keyframe.
+                    part.route = addressees.route_with(&route, for_part);
+                    // The partial record gets a new target id. Otherwise its different layout would
+                    // force the WAL to store the full scrape as a keyframe.
                     part.target = Target::new(part.target.key, part.target.labels.clone());
                     let id = part.target.id;
-                    log.append(Arc::new(part), now_ms);
-                    log.forget_target(id);
+                    wal.append(Arc::new(part), now_ms);
+                    wal.forget_target(id);
                 }
             }
         }
-        scrape.route = addressees.state(&route, decisions);
+        scrape.route = addressees.route_with(&route, decisions);
         scrape
     }
 
-    /// Notes that a target is scraped here from `from_ms` on. It `is_new` if it has just been
-    /// discovered, so that no node has scraped it before.
+    /// Records that this node scrapes a target from `from_ms` on. `is_new` means that the target
+    /// has just been discovered, so no node has scraped it before.
     pub fn assign(
         &mut self,
         (key, from_ms, is_new): (u64, i64, bool),
-        log: &mut ShardLog,
+        wal: &mut ShardLog,
         now_ms: i64,
     ) {
         if let Some(known) = self.targets.get_mut(&key) {
@@ -196,256 +210,289 @@ impl Intake {
                 .take()
                 .is_some_and(|gone_ms| from_ms <= gone_ms)
             {
-                self.note(key, &Note::Stays, log, now_ms);
+                self.append_note(key, &Note::Stays, wal, now_ms);
             }
         } else if is_new && self.notes.is_some() {
-            self.targets.entry(key).or_default().standing = Standing::New;
+            self.targets.entry(key).or_default().history = ScrapeHistory::New;
         }
     }
 
-    /// Takes a target's handover. The target counts here from the time that this names.
-    pub fn receive(
+    /// Handles an incoming handover. The target counts on this node from the time stated in the
+    /// handover's snapshots.
+    pub fn receive_handover(
         &mut self,
         handover: &Scrape,
         is_assigned: bool,
-        log: &mut ShardLog,
+        wal: &mut ShardLog,
         now_ms: i64,
     ) {
-        let (key, attached) = (
-            handover.target.key,
-            self.notes.as_ref().and_then(|_| record::attached(handover)),
-        );
+        let key = handover.target.key;
+        let attached = self
+            .notes
+            .as_ref()
+            .and_then(|_| record::attached_note(handover));
         if let Some(known) = self.targets.get_mut(&key) {
-            // Another node has scraped the target since, unless the handover is late.
-            (known.thinnings).retain(|(_, own)| own.last_ms >= handover.timestamp_ms);
+            // Another node has scraped the target in the meantime, so the downsampling state is
+            // outdated, unless it is newer than the handover.
+            known
+                .downsamplers
+                .retain(|(_, thinning)| thinning.last_ms >= handover.timestamp_ms);
         }
         let Some(note) = attached else {
-            return self.note(key, &Note::Moved, log, now_ms);
+            return self.append_note(key, &Note::Moved, wal, now_ms);
         };
         let known = self.targets.entry(key).or_default();
-        if known.standing != Standing::Usual {
-            (known.standing, known.usual_for) = (Standing::First, None);
+        if known.history != ScrapeHistory::Usual {
+            known.history = ScrapeHistory::First;
+            known.usual_for = None;
         }
         if !is_assigned {
-            (known.is_unassigned, known.arrived_ms, known.gone_ms) = (true, now_ms, None);
+            known.is_unassigned = true;
+            known.arrived_ms = now_ms;
+            known.gone_ms = None;
             self.unassigned.push_back((key, now_ms));
         }
-        self.note(key, &note, log, now_ms);
+        self.append_note(key, &note, wal, now_ms);
     }
 
-    /// Notes that a handover has been [`passed_on`] at `at_ms`, unless its target is scraped here.
-    pub fn pass_on(&mut self, key: u64, log: &mut ShardLog, at_ms: i64) {
-        let is_expected = |own: &Known| own.is_unassigned || own.standing == Standing::First;
+    /// Records that a received handover was forwarded to another node at `at_ms` (see
+    /// [`forwarded_handover`]). Does nothing if this node is scraping the target.
+    pub fn note_forwarded(&mut self, key: u64, wal: &mut ShardLog, at_ms: i64) {
+        let is_expected =
+            |known: &TargetState| known.is_unassigned || known.history == ScrapeHistory::First;
         if self.targets.get(&key).is_some_and(is_expected) {
-            self.give_up(key, log, at_ms);
+            self.drop_target(key, wal, at_ms);
         }
     }
 
-    /// Gives up the handovers whose targets have not been assigned.
+    /// Drops the targets whose handover arrived, but which were not assigned to this node in time.
     #[inline]
-    pub fn expire(&mut self, log: &mut ShardLog, now_ms: i64) {
-        let is_due = |(_, at_ms): &mut (u64, i64)| at_ms.abs_diff(now_ms) >= UNASSIGNED_MS as u64;
+    pub fn expire_unassigned(&mut self, wal: &mut ShardLog, now_ms: i64) {
+        let is_due =
+            |(_, at_ms): &mut (u64, i64)| at_ms.abs_diff(now_ms) >= UNASSIGNED_TIMEOUT_MS as u64;
         while let Some((key, at_ms)) = self.unassigned.pop_front_if(is_due) {
-            let is_its = |own: &Known| own.is_unassigned && own.arrived_ms == at_ms;
+            let is_its = |known: &TargetState| known.is_unassigned && known.arrived_ms == at_ms;
             if self.targets.get(&key).is_some_and(is_its) {
-                self.give_up(key, log, now_ms);
+                self.drop_target(key, wal, now_ms);
             }
         }
     }
 
-    /// Takes the handover of a target that the node `to` owns from `until_ms` on, and first scrapes
-    /// at `next_ms`. `take_handovers` returns it with its parcels.
+    /// Starts handing a target over to the node `to`, which owns it from `until_ms` and first
+    /// scrapes it at `next_ms`. `take_handovers` returns the handover once its snapshots are
+    /// attached.
     pub fn hand_over(
         &mut self,
         (to, scrape): (Arc<str>, Arc<Scrape>),
         (until_ms, next_ms): (i64, i64),
-        log: &mut ShardLog,
+        wal: &mut ShardLog,
         now_ms: i64,
     ) {
         let key = scrape.target.key;
-        let mut leaving = Leaving {
+        let mut leaving = PendingHandover {
             to,
             scrape,
             settings: None,
             due_ms: i64::MIN,
         };
         if let Some(known) = self.targets.get_mut(&key) {
-            (known.gone_ms, known.usual_for) = (Some(until_ms), None);
+            known.gone_ms = Some(until_ms);
+            known.usual_for = None;
             leaving.settings = known.seen_settings();
-            known.standing = Standing::First;
+            known.history = ScrapeHistory::First;
         }
         if self.notes.is_some() {
             // The next owner must have the handover before it closes an interval with the target.
-            let at_ms = (until_ms.max(now_ms + HANDOVER_MS) + 1).min(next_ms);
-            // If it goes without a warning, that slot may have been scraped here already.
+            let at_ms = (until_ms.max(now_ms + HANDOVER_TIMEOUT_MS) + 1).min(next_ms);
+            // If the target moves without advance notice, this node may already have scraped the
+            // slot at `next_ms`.
             let at_ms = at_ms.max(leaving.scrape.timestamp_ms + 1);
-            self.note(key, &Note::Left { at_ms }, log, now_ms);
-            leaving.scrape = passed_on(&leaving.scrape, at_ms - 1);
-            leaving.due_ms = now_ms + HANDOVER_MS;
+            self.append_note(key, &Note::Left { at_ms }, wal, now_ms);
+            leaving.scrape = forwarded_handover(&leaving.scrape, at_ms - 1);
+            leaving.due_ms = now_ms + HANDOVER_TIMEOUT_MS;
         }
         self.leaving.push(leaving);
     }
 
-    /// Notes that a target's series are going to get staleness markers at `at_ms`. Those with
-    /// timestamps of their own do only if it `ends_all`.
+    /// Records that a target's series will get staleness markers at `at_ms`. Series with their own
+    /// timestamps get them only if `ends_all` is set.
     pub fn remove(
         &mut self,
         (key, at_ms, ends_all): (u64, i64, bool),
-        log: &mut ShardLog,
+        wal: &mut ShardLog,
         now_ms: i64,
     ) {
         if let Some(known) = self.targets.get_mut(&key) {
             known.gone_ms = Some(i64::MAX);
         }
-        self.note(key, &Note::Removed { at_ms, ends_all }, log, now_ms);
+        self.append_note(key, &Note::Removed { at_ms, ends_all }, wal, now_ms);
     }
 
     /// Notes that a target's assignment has ended without a next owner, as when all nodes stop.
-    pub fn disown(&mut self, (key, interval_ms): (u64, i64), log: &mut ShardLog, now_ms: i64) {
+    pub fn note_unowned(
+        &mut self,
+        (key, interval_ms): (u64, i64),
+        wal: &mut ShardLog,
+        now_ms: i64,
+    ) {
         if let Some(known) = self.targets.get_mut(&key) {
             known.gone_ms = Some(now_ms);
             let settings = known.seen_settings();
-            self.note(
+            self.append_note(
                 key,
                 &Note::Unowned {
                     interval_ms,
                     baseline: settings.map_or(Baseline::Unknown, Baseline::Under),
                 },
-                log,
+                wal,
                 now_ms,
             );
         }
     }
 
     /// Forgets a target that the shard no longer has.
-    pub fn forget(&mut self, key: u64, log: &mut ShardLog, now_ms: i64) {
-        // Its handover may have come back before its assignment has ended, and waits for the next.
-        let is_back = |own: &Known| {
-            own.is_unassigned && own.gone_ms.is_none() && own.standing == Standing::First
+    pub fn forget(&mut self, key: u64, wal: &mut ShardLog, now_ms: i64) {
+        // Keep a target that was handed back to this node before its old assignment ended: it is
+        // waiting for a new assignment.
+        let is_back = |known: &TargetState| {
+            known.is_unassigned && known.gone_ms.is_none() && known.history == ScrapeHistory::First
         };
         if !self.targets.get(&key).is_some_and(is_back) {
-            self.give_up(key, log, now_ms);
+            self.drop_target(key, wal, now_ms);
         }
     }
 
-    fn give_up(&mut self, key: u64, log: &mut ShardLog, now_ms: i64) {
+    fn drop_target(&mut self, key: u64, wal: &mut ShardLog, now_ms: i64) {
         if self
             .targets
             .remove(&key)
             .is_none_or(|known| known.gone_ms.is_none())
         {
-            self.note(key, &Note::Dropped, log, now_ms);
+            self.append_note(key, &Note::Dropped, wal, now_ms);
         }
     }
 
-    fn note(&self, key: u64, note: &Note, log: &mut ShardLog, now_ms: i64) {
+    fn append_note(&self, key: u64, note: &Note, wal: &mut ShardLog, now_ms: i64) {
         if let Some(notes) = &self.notes {
-            log.append(notes.record(key, note, now_ms), now_ms);
+            wal.append(notes.record(key, note, now_ms), now_ms);
         }
     }
 
-    /// For `End::leaving`: the targets whose handovers wait for parcels, each with the settings of
-    /// a successful scrape that all rules have seen.
+    /// The targets whose handovers wait for snapshots, for `End::leaving`. Each comes with
+    /// the settings hash of its last successful scrape, if all rules have seen that scrape.
     pub fn leaving(&self) -> impl Iterator<Item = (u64, Option<u64>)> {
-        let waiting = self.leaving.iter().filter(|own| own.due_ms > i64::MIN);
-        waiting.map(|own| (own.scrape.target.key, own.settings))
+        let waiting = self
+            .leaving
+            .iter()
+            .filter(|leaving| leaving.due_ms > i64::MIN);
+        waiting.map(|leaving| (leaving.scrape.target.key, leaving.settings))
     }
 
-    /// Takes `Reply::parcels`. A handover that gets none keeps those that it came with.
-    pub fn attach(&mut self, parcels: Vec<(u64, Option<Vec<u8>>)>) {
-        let parcels = AHashMap::<u64, _>::from_iter(parcels);
-        for own in &mut self.leaving {
-            if let Some(bytes) = parcels.get(&own.scrape.target.key) {
-                own.due_ms = i64::MIN;
+    /// Attaches `Reply::snapshots` to the waiting handovers. A handover that gets `None` keeps any
+    /// snapshots that it already carries.
+    pub fn attach(&mut self, snapshots: Vec<(u64, Option<Vec<u8>>)>) {
+        let snapshots = AHashMap::<u64, _>::from_iter(snapshots);
+        for leaving in &mut self.leaving {
+            if let Some(bytes) = snapshots.get(&leaving.scrape.target.key) {
+                leaving.due_ms = i64::MIN;
                 if let Some(bytes) = bytes {
-                    record::attach(Arc::make_mut(&mut own.scrape), bytes);
+                    record::attach(Arc::make_mut(&mut leaving.scrape), bytes);
                 }
             }
         }
     }
 
-    /// The handovers that have their parcels or can wait no longer, with their next owners.
+    /// The handovers that have their snapshots or can wait no longer, with their next owners.
     #[inline]
     pub fn take_handovers(&mut self, now_ms: i64) -> impl Iterator<Item = (Arc<str>, Arc<Scrape>)> {
-        let is_due =
-            move |own: &mut Leaving| !(now_ms + 1..=now_ms + HANDOVER_MS).contains(&own.due_ms);
-        (self.leaving.extract_if(.., is_due)).map(|own| (own.to, own.scrape))
+        let is_due = move |leaving: &mut PendingHandover| {
+            !(now_ms + 1..=now_ms + HANDOVER_TIMEOUT_MS).contains(&leaving.due_ms)
+        };
+        self.leaving
+            .extract_if(.., is_due)
+            .map(|leaving| (leaving.to, leaving.scrape))
     }
 
     /// Whether `expire` and `take_handovers` have nothing to do.
     #[inline]
-    pub fn is_at_rest(&self) -> bool {
+    pub fn is_idle(&self) -> bool {
         self.leaving.is_empty() && self.unassigned.is_empty()
     }
 
-    /// The number of handovers that have not been taken.
-    pub fn waiting(&self) -> usize {
+    /// The number of handovers that `take_handovers` has not returned yet.
+    pub fn pending_handovers(&self) -> usize {
         self.leaving.len()
     }
 
-    /// Frees what belongs to routes that are no longer used.
+    /// Frees the cache entries of routes that are no longer used.
     pub fn sweep(&mut self) {
         self.routes.sweep();
     }
 }
 
-impl Known {
-    /// The settings of the last successful scrape, if all rules have seen it.
+impl TargetState {
+    /// The settings hash of the last successful scrape, if all rules have seen that scrape.
     fn seen_settings(&self) -> Option<u64> {
-        (self.standing == Standing::Usual).then_some(self.settings)
+        (self.history == ScrapeHistory::Usual).then_some(self.settings)
     }
 
-    fn thinning(&mut self, interval_ms: u64) -> &mut Thinning {
+    fn downsampler(&mut self, interval_ms: u64) -> &mut Downsampler {
         let known = self
-            .thinnings
+            .downsamplers
             .iter()
             .position(|(own_ms, _)| *own_ms == interval_ms);
         let index = known.unwrap_or_else(|| {
-            self.thinnings.reserve_exact(1);
-            self.thinnings.push((interval_ms, Thinning::default()));
-            self.thinnings.len() - 1
+            self.downsamplers.reserve_exact(1);
+            self.downsamplers
+                .push((interval_ms, Downsampler::default()));
+            self.downsamplers.len() - 1
         });
-        &mut self.thinnings[index].1
+        &mut self.downsamplers[index].1
     }
 }
 
-/// A handover as its next node must get it, if this one has counted the target until `at_ms`.
-pub fn passed_on(handover: &Arc<Scrape>, at_ms: i64) -> Arc<Scrape> {
+/// Returns the handover to send to the next node, updated to say that this node has counted the
+/// target until `at_ms`.
+pub fn forwarded_handover(handover: &Arc<Scrape>, at_ms: i64) -> Arc<Scrape> {
     let mut handover = handover.clone();
-    if let Some(Note::Arrived(bytes)) = record::attached(&handover) {
-        let mut parcels = Parcel::decode_all(&bytes);
-        parcels.iter_mut().for_each(|(_, own)| own.pass_on(at_ms));
-        let bytes = postcard::to_stdvec(&parcels).expect("BUG: a parcel cannot be encoded");
+    if let Some(Note::Arrived(bytes)) = record::attached_note(&handover) {
+        let mut snapshots = StateSnapshot::decode_all(&bytes);
+        snapshots
+            .iter_mut()
+            .for_each(|(_, snapshot)| snapshot.mark_forwarded(at_ms));
+        let bytes = postcard::to_stdvec(&snapshots).expect("BUG: a snapshot cannot be encoded");
         record::attach(Arc::make_mut(&mut handover), &bytes);
     }
     handover
 }
 
-/// `known` is given for a scrape, and not for zeros at start timestamps or for staleness markers.
-fn facts(scrape: &Scrape, target: Scraped, known: Option<&mut Known>) -> Facts {
-    let usual_for = known.as_ref().and_then(|own| own.usual_for);
+/// Derives a record's `ScrapeFacts`, and updates the target's state after a successful scrape.
+/// `known` is `None` for a record that holds only start-timestamp zeros or staleness markers.
+fn facts(scrape: &Scrape, target: Scraped, known: Option<&mut TargetState>) -> ScrapeFacts {
+    let usual_for = known.as_ref().and_then(|known| known.usual_for);
     let standing = match known {
-        _ if target.is_replica => Standing::Ignored,
-        None if scrape.layout.len > 0 => Standing::Ignored,
-        None => Standing::Usual,
+        _ if target.is_replica => ScrapeHistory::Ignored,
+        None if scrape.layout.len > 0 => ScrapeHistory::Ignored,
+        None => ScrapeHistory::Usual,
         Some(known) => {
-            let has_succeeded = known.standing == Standing::Usual || usual_for.is_some();
+            let has_succeeded = known.history == ScrapeHistory::Usual || usual_for.is_some();
             let standing = match has_succeeded && known.settings != target.settings {
-                true => Standing::Changed,
-                false => known.standing,
+                true => ScrapeHistory::Changed,
+                false => known.history,
             };
             if record::is_up(scrape) {
-                (known.standing, known.settings) = (Standing::Usual, target.settings);
+                known.history = ScrapeHistory::Usual;
+                known.settings = target.settings;
             }
             standing
         }
     };
-    Facts {
+    ScrapeFacts {
         interval_ms: target.interval_ms,
         timeout_ms: target.timeout_ms,
         standing,
         is_local: target.is_local,
         settings: None,
-        usual_for: usual_for.filter(|_| standing == Standing::First),
+        usual_for: usual_for.filter(|_| standing == ScrapeHistory::First),
     }
 }

@@ -3,11 +3,12 @@
 use crate::cell::Cell;
 use serde::{Deserialize, Serialize};
 
-/// The cells of one interval. Most groups have none in any but the earliest.
+/// The cells of one interval. They are stored sparsely, because most groups have a cell only in the
+/// earliest open interval.
 #[derive(Debug, Default, Serialize, Deserialize)]
 pub(crate) struct Interval {
     pub(crate) end_ms: i64,
-    /// Each cell with its group.
+    /// Each cell with the number of its group.
     pub(crate) cells: Vec<(u32, Cell)>,
     /// For each group, one more than the index of its cell; 0 if it has none.
     #[serde(skip)]
@@ -33,16 +34,20 @@ impl Interval {
     }
 }
 
-/// The intervals that have had a record, earliest first.
+/// The open intervals into which any record has fallen, earliest first.
 #[derive(Debug, Default)]
 pub(crate) struct Intervals(Vec<Interval>);
 
 impl Intervals {
     /// The interval with this end, which is added if need be.
     #[inline]
-    pub(crate) fn at(&mut self, end_ms: i64) -> &mut Interval {
-        let index = self.0.partition_point(|one| one.end_ms < end_ms);
-        if self.0.get(index).is_none_or(|one| one.end_ms != end_ms) {
+    pub(crate) fn get_or_add(&mut self, end_ms: i64) -> &mut Interval {
+        let index = self.0.partition_point(|interval| interval.end_ms < end_ms);
+        if self
+            .0
+            .get(index)
+            .is_none_or(|interval| interval.end_ms != end_ms)
+        {
             let interval = Interval {
                 end_ms,
                 ..Interval::default()

@@ -1,4 +1,4 @@
-//! Reads and writes labels in the form that blocks hold them in.
+//! Reads, writes and hashes labels in the protobuf encoding that the WAL's blocks use.
 
 use ringscrape_exposition::protobuf::{Fields, field_len, put_bytes, put_varint};
 use ringscrape_model::labels::{LabelsBuilder, Value};
@@ -7,17 +7,21 @@ use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 /// The labels of one series.
 #[derive(Debug, Default)]
-pub(crate) struct Series<'a> {
-    /// First those that the block spells out, then those of the target.
+pub(crate) struct SeriesLabels<'a> {
+    /// The labels that are stored in the block, followed by those that come from the target.
     pairs: Vec<(&'a str, &'a str)>,
-    own: usize,
+    block_label_count: usize,
 }
 
-impl<'a> Series<'a> {
+impl<'a> SeriesLabels<'a> {
     /// Reads series `index` of a block. Returns false if it has no labels, or they are malformed.
     pub(crate) fn read(&mut self, block: &'a BlockLabels, index: u32, target: &'a Target) -> bool {
         let (bytes, holes) = block.entry(index);
-        if !block.bytes.get(bytes).is_some_and(|own| self.decode(own)) {
+        if !block
+            .bytes
+            .get(bytes)
+            .is_some_and(|encoded| self.decode(encoded))
+        {
             return false;
         }
         for hole in holes {
@@ -38,13 +42,16 @@ impl<'a> Series<'a> {
             };
             self.pairs.push(pair);
         }
-        self.own = self.pairs.len();
+        self.block_label_count = self.pairs.len();
         true
     }
 
     /// The value of a label, or `""`.
     pub(crate) fn get(&self, name: &str) -> &'a str {
-        let found = self.pairs.iter().find(|(own, _)| *own == name);
+        let found = self
+            .pairs
+            .iter()
+            .find(|(label_name, _)| *label_name == name);
         found.map_or("", |(_, value)| value)
     }
 
@@ -55,9 +62,10 @@ impl<'a> Series<'a> {
         }
     }
 
-    /// The sum of the hashes of the labels that the block spells out.
-    pub(crate) fn own_hash(&self) -> u64 {
-        let hashes = self.pairs[..self.own].iter();
+    /// The sum of the hashes of the labels that are stored in the block, without those from the
+    /// target.
+    pub(crate) fn block_labels_hash(&self) -> u64 {
+        let hashes = self.pairs[..self.block_label_count].iter();
         hashes.fold(0, |sum, (name, value)| sum.wrapping_add(hash(name, value)))
     }
 }
@@ -87,13 +95,14 @@ pub(crate) fn encode(labels: &LabelsBuilder, out: &mut Vec<u8>) {
     }
 }
 
-/// A hash of one label. It must never change: checkpoints and handovers name series by sums of it.
+/// Hashes one label. The function must never change, because checkpoints and handovers identify
+/// series by sums of these hashes.
 pub(crate) fn hash(name: &str, value: &str) -> u64 {
     xxh3_64_with_seed(value.as_bytes(), xxh3_64_with_seed(name.as_bytes(), 0))
 }
 
 /// The sum of the hashes of a target's labels.
-pub(crate) fn hash_all(target: &Target) -> u64 {
+pub(crate) fn hash_target_labels(target: &Target) -> u64 {
     let hashes = target
         .series_labels()
         .iter()
@@ -101,8 +110,8 @@ pub(crate) fn hash_all(target: &Target) -> u64 {
     hashes.fold(0, u64::wrapping_add)
 }
 
-/// A hash of a target's label names, and of the values that are read. Targets with the same shape
-/// share what is worked out for a block.
+/// Computes a target's *shape*: a hash of its label names, and of the values of the labels that
+/// `reads` selects. Targets with the same shape can share the results that are cached for a block.
 pub(crate) fn shape(target: &Target, reads: impl Fn(&str) -> bool) -> u64 {
     target
         .series_labels()

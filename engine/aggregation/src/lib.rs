@@ -1,7 +1,7 @@
-//! Downsamples and aggregates the records of the log (pure).
+//! Downsamples and aggregates the records of the WAL. The crate does no I/O and reads no clock.
 //!
 //! ```text
-//! scrape --> Intake --> a shard's log --> RawFilter --> queue
+//! scrape --> Intake --> a shard's WAL --> RawFilter --> queue
 //!                         ^       |
 //!                 results |       | Batch
 //!                         |       v
@@ -9,22 +9,30 @@
 //! ```
 //!
 //! Each shard's [`Intake`] decides what downsampling keeps of a scrape, and which rules take it.
-//! That is logged with the record, so [`RawFilter`] hides the same samples wherever the log goes.
+//! These decisions are stored in the record, so [`RawFilter`] leaves out the same samples whichever
+//! process sends the WAL.
 //!
-//! The process has one [`Aggregator`], which reads the logs of all shards. So an input is a series,
-//! whichever target or shard brings it. Results are appended to the logs, and sent like any record.
+//! The process has one [`Aggregator`], which reads the WALs of all shards. So an input is
+//! identified by its labels alone, whichever target or shard it comes from. Results are appended to
+//! the WALs, and sent like any other record.
 //!
-//! A checkpoint holds a rule's state, and how far it has read each log. It is written before the
-//! results are logged. After a restart, the logs are read again from there.
+//! A checkpoint holds a rule's state, and how far the rule has read each WAL. It is written before
+//! the results are appended. After a restart, the WALs are read again from those positions.
 //!
 //! The comments use these terms:
 //!
+//! - An *input* is a series that a rule matches. A *group* is the inputs that are combined into the
+//!   same *results*.
 //! - A *cell* holds what one group has collected in one interval.
-//! - A *source* is one stay of a target on this node. Its *past* is the last values of its inputs
-//!   from before that stay, without which no increase can be computed.
+//! - A *source* is one uninterrupted period in which this node owns a target. To compute increases
+//!   it needs the *earlier values*: the inputs' last values on the previous owner.
 //! - A target *counts* on the one node whose results include it in an interval.
-//! - A *parcel* carries one rule's state of a target to the next owner. A *promise* is sent in its
-//!   place by a node that is itself still waiting for the parcel.
+//! - A *snapshot* carries one rule's state of a target to the next owner. A node that is itself
+//!   still waiting for the snapshot sends a placeholder instead, called a *promise*.
+//! - An *inquiry* is a request to all peers for the snapshots of targets that came without any.
+//! - A *note* is a WAL record that tells the rules of an event, such as a handover.
+//! - A record's *route* lists the endpoints that the record is for.
+//! - `f3ba5ddf` is the commit of the first release 0.1.1, whose data must still be read.
 
 #![forbid(unsafe_code)]
 #![doc(hidden)]
@@ -56,23 +64,23 @@ mod stripe;
 mod takeovers;
 #[cfg(test)]
 mod tests;
-mod want;
+mod wanted_target;
 
 pub use aggregator::Aggregator;
 pub use checkpoint::list::LIST_FILE;
 pub use checkpoint::{Checkpoints, is_of_newer_release};
-pub use collector::{Counts, Damaged};
+pub use collector::{Counts, DamagedCheckpoint};
 pub use coverage::Coverage;
-pub use inquiry::{keys_in_question, question_pause_ms};
-pub use intake::{Intake, Scraped, passed_on};
-pub use messages::{Batch, Beginning, End, Input, Read, Reply};
+pub use inquiry::{inquired_keys, inquiry_pause_ms};
+pub use intake::{Intake, Scraped, forwarded_handover};
+pub use messages::{AggregatorMessage, Batch, End, Read, Reply, StartPositions};
 pub use raw::RawFilter;
-pub use record::{NOTES_ROUTE, is_own};
-pub use rules::{Earlier, JobHashes, Node, Rule, RuleFigures, Rules, Settings};
-pub use stripe::Naming;
+pub use record::{NOTES_ROUTE, is_result_or_note};
+pub use rules::{JobHashes, Node, PreviousRules, Rule, RuleStats, Rules, Settings};
+pub use stripe::ResultNaming;
 pub use takeovers::Takeovers;
 
-/// How long PromQL takes a series without a staleness marker to be there.
+/// For how long after its last sample PromQL still returns a series that has no staleness marker.
 const LOOKBACK_MS: i64 = 5 * 60_000;
 
 /// The first multiple of `step_ms` that is not before `at_ms`.

@@ -1,7 +1,7 @@
-//! Defines the messages between the shards and the aggregator, and sorts the records in them.
+//! Defines the messages between the shards and the aggregator, and classifies the records in them.
 
 use crate::Takeovers;
-use crate::collector::Parcel;
+use crate::collector::StateSnapshot;
 use crate::record::{self, Note};
 use crate::rules::Settings;
 use ahash::AHashSet;
@@ -12,31 +12,32 @@ use std::sync::Arc;
 
 /// A message for the aggregator.
 #[derive(Debug)]
-pub enum Input {
-    /// The settings from now on. They must come before the shards have them.
+pub enum AggregatorMessage {
+    /// New settings. They must reach the aggregator before they reach the shards.
     Settings(Arc<Settings>),
-    /// What the cluster knows by now.
+    /// The latest information about crashes and restarts in the cluster.
     Takeovers(Takeovers),
-    /// This shard has the rule with this serial number.
-    Began(usize, u64, Beginning),
-    /// The answer to a `Read`.
+    /// A shard is ready to feed a rule. Holds the shard's number, the rule's serial number, and
+    /// where the rule may start reading.
+    RuleReady(usize, u64, StartPositions),
+    /// The response to a `Read`.
     Batch(Batch),
 }
 
-/// Where a rule may begin in a shard's log.
+/// The positions in a shard's WAL from which a rule chooses where to start reading.
 #[derive(Debug, Clone, Copy, Default)]
-pub struct Beginning {
+pub struct StartPositions {
     /// The first record of this run.
     pub run_start: Position,
-    /// The end of the log when the shard got the rule.
-    pub added: Position,
-    /// The oldest record that the rule's endpoints lack.
+    /// The end of the WAL when the shard got the rule.
+    pub rule_added: Position,
+    /// The oldest record that any of the rule's endpoints has not acknowledged.
     pub cursor: Position,
     /// Before this position, the rule's endpoints also get the records of other endpoints.
     pub backfill_until: Position,
 }
 
-/// Records of one shard's log.
+/// Records of one shard's WAL.
 #[derive(Debug, Default)]
 pub struct Batch {
     /// The shard's number.
@@ -49,19 +50,19 @@ pub struct Batch {
     pub next: Position,
     /// The records between the two positions.
     pub records: Vec<Entry>,
-    /// The keys of those targets among them that are second or later replicas.
+    /// The keys of the records' targets that are second or later replicas.
     pub replicas: AHashSet<u64>,
-    /// Set if the batch reaches the end of the log.
+    /// Set if the batch reaches the end of the WAL.
     pub end: Option<End>,
 }
 
-/// What a shard knows beyond its log.
+/// The state of a shard's scraping, which accompanies a batch that reaches the end of the WAL.
 #[derive(Debug, Default)]
 pub struct End {
-    /// Once `Read::awaited_ms` has passed: a time until which all scrapes have begun, and the key
-    /// and the timestamp of each that is still running.
+    /// A time up to which all due scrapes have started, and the target key and timestamp of each
+    /// scrape that is still running. `None` until `Read::awaited_ms` has passed.
     pub scrapes: Option<(i64, Vec<(u64, i64)>)>,
-    /// `Intake::leaving`.
+    /// The targets whose handovers wait for snapshots; see `Intake::leaving`.
     pub leaving: Vec<(u64, Option<u64>)>,
     /// Whether scraping is paused, because other nodes may have taken the targets.
     pub is_paused: bool,
@@ -72,9 +73,10 @@ pub struct End {
 /// Asks a shard for a batch.
 #[derive(Debug, Clone, Copy)]
 pub struct Read {
-    /// Where it begins; `None` for the end of the log.
+    /// The position at which the batch begins; `None` for the end of the WAL.
     pub from: Option<Position>,
-    /// The end of the next interval.
+    /// The end of the next interval to be closed. After this time, the shard sends a batch even if
+    /// it has no new records.
     pub awaited_ms: i64,
 }
 
@@ -85,43 +87,46 @@ pub struct Reply {
     pub generation: u64,
     /// The records to append.
     pub results: Vec<Scrape>,
-    /// For `Intake::attach`.
-    pub parcels: Vec<(u64, Option<Vec<u8>>)>,
-    /// From where the log must be kept, if there is any rule.
+    /// The encoded snapshots of leaving targets, by key, to be passed to `Intake::attach`.
+    pub snapshots: Vec<(u64, Option<Vec<u8>>)>,
+    /// The position from which the shard must keep its WAL; `None` if there are no rules.
     pub keep_from: Option<Position>,
-    /// The next request, unless one is open.
+    /// The next read request, unless an earlier one is still pending.
     pub read: Option<Read>,
     /// Whether these are the last results of the process.
     pub is_last: bool,
 }
 
-/// What a record is, worked out once for all rules.
+/// The kind of a record. It is determined once and shared by all rules.
 #[derive(Debug)]
-pub(crate) enum Item {
+pub(crate) enum RecordKind {
     Scrape {
         is_replica: bool,
     },
     Results,
-    /// A target's key, the note, and its parcels by `Rule::parcel_id`.
-    Note(u64, Note, Vec<(u64, Parcel)>),
+    /// A target's key, the note, and the note's snapshots, each with its `Rule::snapshot_id`.
+    Note(u64, Note, Vec<(u64, StateSnapshot)>),
     Other,
 }
 
-impl Item {
+impl RecordKind {
     pub(crate) fn of(scrape: &Scrape, replicas: &AHashSet<u64>) -> Self {
         if record::is_note(scrape) {
             Note::of(scrape).map_or(Self::Other, |(key, note)| {
-                let mut parcels = match &note {
-                    Note::Arrived(bytes) => Parcel::decode_all(bytes),
+                let mut snapshots = match &note {
+                    Note::Arrived(bytes) => StateSnapshot::decode_all(bytes),
                     _ => Vec::new(),
                 };
-                // During an upgrade, a target may get another key on its way.
-                parcels.iter_mut().for_each(|(_, own)| own.source.key = key);
-                Self::Note(key, note, parcels)
+                // During an upgrade, the old and the new owner may compute different keys for a
+                // target.
+                snapshots
+                    .iter_mut()
+                    .for_each(|(_, snapshot)| snapshot.source.key = key);
+                Self::Note(key, note, snapshots)
             })
-        } else if record::is_own(scrape) {
+        } else if record::is_result_or_note(scrape) {
             Self::Results
-        } else if record::is_zeros(scrape)
+        } else if record::is_start_zeros(scrape)
             || scrape.route.has(Route::PUSHED)
             || scrape.values.len() != scrape.layout.len as usize
         {

@@ -1,6 +1,10 @@
-//! Works out once for each block and layout which series are a rule's inputs, and their groups.
+//! Computes and caches *plans*, which say which series of a scrape are a rule's inputs, and to
+//! which group each belongs.
+//!
+//! In the WAL, a *block* holds the labels of some series and is shared between targets. A *layout*
+//! lists the ranges of blocks that make up a scrape. Plans are cached for both.
 
-use crate::labels::{self, Series};
+use crate::labels::{self, SeriesLabels};
 use ahash::AHashMap;
 use ringscrape_model::labels::LabelsBuilder;
 use ringscrape_model::relabel::Verdict;
@@ -11,28 +15,29 @@ use ringscrape_wal::scrape::Scrape;
 use serde::{Deserialize, Serialize};
 use std::sync::{Arc, Weak};
 
-/// A plan that no target holds is kept for this long, because its targets have no inputs.
-const UNUSED_MS_MAX: i64 = 10 * 60_000;
-/// The caches are not swept for their size below this many layouts.
+/// A plan that no source refers to, as when its targets have no inputs, stays cached for this long
+/// after its last use.
+const UNUSED_PLAN_MS_MAX: i64 = 10 * 60_000;
+/// Growth of the cache triggers a sweep only above this many layouts.
 const SWEEP_LEN_MIN: usize = 1_024;
 
-/// Names a group.
+/// Identifies a group by its tenant and its encoded labels.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub(crate) struct GroupKey {
-    /// Empty for the default tenant, and without `tenant`.
+    /// Empty for the default tenant, and if the endpoint has no `tenant` setting.
     pub(crate) tenant: Arc<str>,
     pub(crate) labels: Arc<[u8]>,
 }
 
-/// Numbers the groups.
+/// Assigns each group a small number, which is reused after the group is freed.
 #[derive(Debug, Default)]
-pub(crate) struct Groups {
+pub(crate) struct GroupNumbers {
     keys: Vec<Option<GroupKey>>,
     numbers: AHashMap<Arc<str>, AHashMap<Arc<[u8]>, u32>>,
-    free: Vec<u32>,
+    free_numbers: Vec<u32>,
 }
 
-impl Groups {
+impl GroupNumbers {
     fn number(&mut self, tenant: &str, labels: &[u8]) -> u32 {
         let known = self.numbers.get_key_value(tenant);
         if let Some(number) = known.and_then(|(_, numbers)| numbers.get(labels)) {
@@ -42,11 +47,14 @@ impl Groups {
             tenant: known.map_or_else(|| tenant.into(), |(tenant, _)| tenant.clone()),
             labels: labels.into(),
         };
-        let number = self.free.pop().unwrap_or_else(|| {
+        let number = self.free_numbers.pop().unwrap_or_else(|| {
             self.keys.push(None);
             self.keys.len() as u32 - 1
         });
-        (self.numbers.entry(key.tenant.clone()).or_default()).insert(key.labels.clone(), number);
+        self.numbers
+            .entry(key.tenant.clone())
+            .or_default()
+            .insert(key.labels.clone(), number);
         self.keys[number as usize] = Some(key);
         number
     }
@@ -56,28 +64,31 @@ impl Groups {
     }
 
     pub(crate) fn key(&self, number: u32) -> GroupKey {
-        (self.keys[number as usize].clone()).expect("BUG: a group that is in use has been freed")
+        self.keys[number as usize]
+            .clone()
+            .expect("BUG: a group that is in use has been freed")
     }
 
-    /// The key of each number that is in use.
+    /// The groups' keys, indexed by group number. Unused numbers have `None`.
     pub(crate) fn keys(&self) -> &[Option<GroupKey>] {
         &self.keys
     }
 
-    /// All numbers are below this.
+    /// An upper bound (exclusive) of the group numbers.
     pub(crate) fn len(&self) -> usize {
         self.keys.len()
     }
 }
 
-/// The inputs among the series of one block.
+/// The inputs among the series of one block. The vectors have one element for each input.
 #[derive(Debug, Default)]
 struct BlockPlan {
+    /// Each input's index in the block.
     indexes: Vec<u32>,
     groups: Vec<u32>,
     hashes: Vec<u64>,
-    /// As `Plan::lacking`.
-    lacking: Vec<(u64, u64)>,
+    /// See `Plan::missing`.
+    missing: Vec<(u64, u64)>,
 }
 
 /// The inputs among the series of one layout.
@@ -87,25 +98,31 @@ pub(crate) struct Plan {
     /// Where each input's value is in a scrape, ascending.
     pub(crate) positions: Box<[u32]>,
     pub(crate) groups: Box<[u32]>,
-    /// For each input, the sum of the hashes of the labels that its block spells out.
+    /// For each input, the sum of the hashes of the labels that are stored in its block, and so do
+    /// not come from the target.
     hashes: Box<[u64]>,
-    /// For each input, a bit for each label that it does not take from the target, and the sum of
-    /// the hashes of its own labels of those names. Empty if all take all.
-    lacking: Box<[(u64, u64)]>,
-    /// Keeps the plans of the blocks in the cache, for the next layout.
+    /// For each input, a bit mask of the target's labels that the input omits or overrides, and the
+    /// sum of the hashes of the input's labels with those names. Empty if every input has all
+    /// labels of the target.
+    missing: Box<[(u64, u64)]>,
+    /// Holds references to the blocks' plans, so that they stay cached and another layout can reuse
+    /// them.
     _blocks: Vec<Arc<BlockPlan>>,
 }
 
 impl Plan {
-    /// For each input the sum of the hashes of all its labels, which is the same whichever of them
-    /// a block spells out, and whether it has all labels of the target.
-    pub(crate) fn ids(&self, target: &Target) -> impl Iterator<Item = (u64, bool)> {
-        let (all, mut last) = (labels::hash_all(target), (0, 0_u64));
+    /// Returns each input's id, and whether the input has all labels of the target. The id is the
+    /// sum of the hashes of all its labels, so it does not depend on which of them are stored in
+    /// the block.
+    pub(crate) fn input_ids(&self, target: &Target) -> impl Iterator<Item = (u64, bool)> {
+        let all = labels::hash_target_labels(target);
+        let mut last = (0, 0_u64);
         self.hashes.iter().enumerate().map(move |(index, hash)| {
-            let (lacking, in_place) = self.lacking.get(index).copied().unwrap_or_default();
-            if lacking != last.0 {
-                let hashes = lacked(target, lacking).map(|(name, value)| labels::hash(name, value));
-                last = (lacking, hashes.fold(0, u64::wrapping_add));
+            let (missing, in_place) = self.missing.get(index).copied().unwrap_or_default();
+            if missing != last.0 {
+                let hashes =
+                    masked_labels(target, missing).map(|(name, value)| labels::hash(name, value));
+                last = (missing, hashes.fold(0, u64::wrapping_add));
             }
             (
                 hash.wrapping_add(all).wrapping_sub(last.1),
@@ -115,30 +132,32 @@ impl Plan {
     }
 }
 
-/// The target's labels that have a bit in `lacking`.
-fn lacked(target: &Target, lacking: u64) -> impl Iterator<Item = &(Box<str>, Box<str>)> {
+/// The target's labels whose bit is set in the mask `missing`.
+fn masked_labels(target: &Target, missing: u64) -> impl Iterator<Item = &(Box<str>, Box<str>)> {
     let all = (0..u64::BITS).zip(&target.labels);
-    all.filter_map(move |(bit, label)| (lacking >> bit & 1 == 1).then_some(label))
+    all.filter_map(move |(bit, label)| (missing >> bit & 1 == 1).then_some(label))
 }
 
 #[derive(Debug)]
-struct Cached {
+struct CachedPlan {
     layout: Weak<Layout>,
     plan: Arc<Plan>,
     used_ms: i64,
 }
 
-/// One rule's plans, by the id of a block or layout and the shape of its targets.
+/// One rule's cache of plans. The keys are the id of a block or layout, and the target's
+/// `labels::shape`.
 #[derive(Debug, Default)]
-pub(crate) struct Plans {
+pub(crate) struct PlanCache {
     tenants: Option<Tenants>,
-    pub(crate) groups: Groups,
+    pub(crate) groups: GroupNumbers,
     blocks: AHashMap<(Id, u64), Arc<BlockPlan>>,
-    layouts: AHashMap<(Id, u64), Cached>,
-    swept_len: usize,
+    layouts: AHashMap<(Id, u64), CachedPlan>,
+    /// The number of cached layouts after the last sweep.
+    len_after_sweep: usize,
 }
 
-impl Plans {
+impl PlanCache {
     pub(crate) fn new(tenants: Option<Tenants>) -> Self {
         Self {
             tenants,
@@ -147,34 +166,40 @@ impl Plans {
     }
 
     fn shape(&self, rule: &AggregationRule, target: &Target) -> u64 {
-        let is_tenant = |name: &str| self.tenants.as_ref().is_some_and(|own| own.label == name);
+        let is_tenant = |name: &str| {
+            self.tenants
+                .as_ref()
+                .is_some_and(|tenants| tenants.label == name)
+        };
         labels::shape(target, |name| rule.reads(name) || is_tenant(name))
     }
 
-    /// The inputs among the series that a record ends.
-    pub(crate) fn of_stale(&mut self, rule: &AggregationRule, scrape: &Scrape) -> Plan {
+    /// The plan for the series that have staleness markers in this record.
+    pub(crate) fn plan_for_stale(&mut self, rule: &AggregationRule, scrape: &Scrape) -> Plan {
         self.plan_runs(
             rule,
-            (scrape, &scrape.stale),
+            scrape,
+            &scrape.stale,
             self.shape(rule, &scrape.target),
         )
     }
 
-    pub(crate) fn of(&mut self, rule: &AggregationRule, scrape: &Scrape) -> Arc<Plan> {
+    pub(crate) fn plan_for(&mut self, rule: &AggregationRule, scrape: &Scrape) -> Arc<Plan> {
         let shape = self.shape(rule, &scrape.target);
-        let (key, used_ms) = ((scrape.layout.id, shape), scrape.timestamp_ms);
+        let key = (scrape.layout.id, shape);
+        let used_ms = scrape.timestamp_ms;
         if let Some(cached) = self.layouts.get_mut(&key) {
             cached.used_ms = used_ms;
             return cached.plan.clone();
         }
-        let plan = Arc::new(self.plan_runs(rule, (scrape, &scrape.layout.runs), shape));
-        let cached = Cached {
+        let plan = Arc::new(self.plan_runs(rule, scrape, &scrape.layout.runs, shape));
+        let cached = CachedPlan {
             layout: Arc::downgrade(&scrape.layout),
             plan: plan.clone(),
             used_ms,
         };
         self.layouts.insert(key, cached);
-        if self.layouts.len() > SWEEP_LEN_MIN.max(2 * self.swept_len) {
+        if self.layouts.len() > SWEEP_LEN_MIN.max(2 * self.len_after_sweep) {
             self.sweep(used_ms);
         }
         plan
@@ -183,42 +208,50 @@ impl Plans {
     fn plan_runs(
         &mut self,
         rule: &AggregationRule,
-        (scrape, runs): (&Scrape, &[Run]),
+        scrape: &Scrape,
+        runs: &[Run],
         shape: u64,
     ) -> Plan {
-        let (mut all, mut blocks, mut position) = (BlockPlan::default(), Vec::new(), 0);
+        let mut all = BlockPlan::default();
+        let mut blocks = Vec::new();
+        let mut position = 0;
         let tenant = self
             .tenants
             .as_ref()
-            .map_or("", |own| tenant_of(own, &scrape.target));
+            .map_or("", |tenants| tenant_of(tenants, &scrape.target));
         for run in runs {
             let block = self.blocks.entry((run.block.id, shape)).or_insert_with(|| {
                 let group = |labels: &[u8]| self.groups.number(tenant, labels);
                 Arc::new(plan_block(rule, &run.block, &scrape.target, group))
             });
-            let before = |index| block.indexes.partition_point(|own| *own < index);
+            let before = |index| {
+                block
+                    .indexes
+                    .partition_point(|other_index| *other_index < index)
+            };
             let range = before(run.from)..before(run.to);
-            if !block.lacking.is_empty() {
-                all.lacking.resize(all.indexes.len(), (0, 0));
-                all.lacking.extend(&block.lacking[range.clone()]);
+            if !block.missing.is_empty() {
+                all.missing.resize(all.indexes.len(), (0, 0));
+                all.missing.extend(&block.missing[range.clone()]);
             }
             let indexes = block.indexes[range.clone()].iter();
-            (all.indexes).extend(indexes.map(|index| position + (index - run.from)));
+            all.indexes
+                .extend(indexes.map(|index| position + (index - run.from)));
             all.groups.extend(&block.groups[range.clone()]);
             all.hashes.extend(&block.hashes[range]);
             position += run.to - run.from;
             blocks.push(block.clone());
         }
         blocks.dedup_by(|a, b| Arc::ptr_eq(a, b));
-        if !all.lacking.is_empty() {
-            all.lacking.resize(all.indexes.len(), (0, 0));
+        if !all.missing.is_empty() {
+            all.missing.resize(all.indexes.len(), (0, 0));
         }
         Plan {
             layout: scrape.layout.id,
             positions: all.indexes.into(),
             groups: all.groups.into(),
             hashes: all.hashes.into(),
-            lacking: all.lacking.into(),
+            missing: all.missing.into(),
             _blocks: blocks,
         }
     }
@@ -226,14 +259,15 @@ impl Plans {
     /// Drops the plans that are no longer used.
     pub(crate) fn sweep(&mut self, now_ms: i64) {
         self.layouts.retain(|_, cached| {
-            let is_recent = now_ms.saturating_sub(cached.used_ms) < UNUSED_MS_MAX;
+            let is_recent = now_ms.saturating_sub(cached.used_ms) < UNUSED_PLAN_MS_MAX;
             cached.layout.strong_count() > 0 && (is_recent || Arc::strong_count(&cached.plan) > 1)
         });
         self.blocks.retain(|_, block| Arc::strong_count(block) > 1);
-        self.swept_len = self.layouts.len();
+        self.len_after_sweep = self.layouts.len();
     }
 
-    /// Frees the numbers of the groups that no plan has, unless they are in `is_used`.
+    /// Frees the numbers of the groups that appear in no cached plan and are not marked in
+    /// `is_used`.
     pub(crate) fn free_groups(&mut self, mut is_used: Vec<bool>) {
         for group in self.blocks.values().flat_map(|block| &block.groups) {
             is_used[*group as usize] = true;
@@ -246,14 +280,14 @@ impl Plans {
                     .entry(key.tenant)
                     .or_default()
                     .remove(&key.labels);
-                groups.free.push(number);
+                groups.free_numbers.push(number);
             }
         }
         groups.numbers.retain(|_, numbers| !numbers.is_empty());
     }
 }
 
-/// A target's tenant. That is empty for the default one, whether or not its label names that.
+/// A target's tenant. The default tenant is returned as `""`, even if the target's label names it.
 fn tenant_of<'a>(tenants: &Tenants, target: &'a Target) -> &'a str {
     let found = target
         .labels
@@ -273,7 +307,9 @@ fn plan_block(
 ) -> BlockPlan {
     let block = block.labels.peek();
     let mut plan = BlockPlan::default();
-    let (mut series, mut group, mut bytes) = (Series::default(), LabelsBuilder::new(), Vec::new());
+    let mut series = SeriesLabels::default();
+    let mut group = LabelsBuilder::new();
+    let mut bytes = Vec::new();
     let bit = |index: usize| 1_u64.checked_shl(index as u32).unwrap_or(0);
     let all = bit(target.series_labels().len()).wrapping_sub(1);
     for index in 0..block.entries.len() as u32 {
@@ -287,17 +323,17 @@ fn plan_block(
         bytes.clear();
         labels::encode(&group, &mut bytes);
         let holes = block.entry(index).1.iter();
-        let lacking = holes.fold(all, |rest, hole| rest & !bit(hole.target_label.into()));
+        let missing = holes.fold(all, |rest, hole| rest & !bit(hole.target_label.into()));
         plan.indexes.push(index);
         plan.groups.push(group_of(&bytes));
-        plan.hashes.push(series.own_hash());
+        plan.hashes.push(series.block_labels_hash());
         let in_place =
-            lacked(target, lacking).map(|(name, _)| labels::hash(name, series.get(name)));
-        plan.lacking
-            .push((lacking, in_place.fold(0, u64::wrapping_add)));
+            masked_labels(target, missing).map(|(name, _)| labels::hash(name, series.get(name)));
+        plan.missing
+            .push((missing, in_place.fold(0, u64::wrapping_add)));
     }
-    if plan.lacking.iter().all(|(lacking, _)| *lacking == 0) {
-        plan.lacking = Vec::new();
+    if plan.missing.iter().all(|(missing, _)| *missing == 0) {
+        plan.missing = Vec::new();
     }
     plan.indexes.shrink_to_fit();
     plan.groups.shrink_to_fit();

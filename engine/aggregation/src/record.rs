@@ -1,7 +1,7 @@
 //! Tells the kinds of records apart: scrapes, results, and notes about targets.
 //!
-//! A note is in the log so that it is read again after a restart, in order with the scrapes. It is
-//! for no endpoint, and its only sample is marked as not to be sent.
+//! Notes are stored in the WAL so that they are replayed after a restart, in order with the
+//! scrapes. A note is addressed to no endpoint, and its only sample is marked as not to be sent.
 
 use crate::baseline::Baseline;
 use crate::labels;
@@ -15,72 +15,79 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
-/// The name that notes are routed to.
+/// The placeholder endpoint name in the route of a note.
 pub const NOTES_ROUTE: &str = Route::NOTES;
-/// The targets of results and notes have `MARK` in these bits of their keys. The other bits choose
-/// the shard. They have no labels, or else `OWN_LABEL`, which no scraped target can have.
-const MARK_BITS: u64 = 0xfffe;
-const MARK: u64 = 0xa66e;
-const OWN_LABEL: &str = "__aggregation__";
-const NOTE_KEY: u64 = MARK;
-/// The first byte of a note, and of the values in a handover of `f3ba5ddf`.
+/// Records of results and notes have a synthetic target, whose key has the value `KEY_TAG` in these
+/// bits. The other bits choose the shard. Such a target has either no labels or
+/// `AGGREGATION_LABEL`, which no scraped target can have.
+const KEY_TAG_MASK: u64 = 0xfffe;
+const KEY_TAG: u64 = 0xa66e;
+const AGGREGATION_LABEL: &str = "__aggregation__";
+const NOTE_KEY: u64 = KEY_TAG;
+/// The format version in the first byte of a note, and of the `LastValues` that the old release
+/// `f3ba5ddf` hands over.
 const VERSION: u8 = 1;
-/// The first byte of the parcels in a handover.
-const PARCELS_VERSION: u8 = 3;
-/// Larger parcels do not travel with a handover, which must fit into one message.
-const HANDED_BYTES_MAX: usize = 32 << 20;
+/// The format version in the first byte of the snapshots in a handover.
+const SNAPSHOTS_VERSION: u8 = 3;
+/// Snapshots above this size are left out of a handover, which must fit into one message.
+const HANDOVER_SNAPSHOT_BYTES_MAX: usize = 32 << 20;
 
-/// The target key of one stripe of results, by `Naming::stripes`.
+/// The target key for one stripe of a rule's results. `stripes` is the rule's
+/// `ResultNaming::stripe_seed`.
 pub(crate) fn result_key(stripes: u64, stripe: u8) -> u64 {
-    xxh3_64_with_seed(&[stripe], stripes) & !MARK_BITS | MARK
+    xxh3_64_with_seed(&[stripe], stripes) & !KEY_TAG_MASK | KEY_TAG
 }
 
-/// The target of results. Its queue finds the tenant by its label, as for any target.
+/// Builds the synthetic target for records of results. It carries the tenant label, from which the
+/// endpoint's queue reads the tenant as for any target.
 pub(crate) fn result_target(key: u64, tenant_label: Option<&str>, tenant: &str) -> Arc<Target> {
     let label = tenant_label.filter(|_| !tenant.is_empty());
     let labels = label
         .into_iter()
-        .flat_map(|label| [(OWN_LABEL, "1"), (label, tenant)]);
+        .flat_map(|label| [(AGGREGATION_LABEL, "1"), (label, tenant)]);
     let mut labels = Vec::from_iter(labels.map(|(name, value)| (name.into(), value.into())));
     labels.sort_unstable();
     Target::new(key, labels.into())
 }
 
-/// Whether a record holds results or a note.
-pub fn is_own(scrape: &Scrape) -> bool {
+/// Whether aggregation itself has written this record, which then holds results or a note.
+pub fn is_result_or_note(scrape: &Scrape) -> bool {
     let labels = &scrape.target.labels;
-    scrape.target.key & MARK_BITS == MARK
-        && (labels.is_empty() || labels.iter().any(|(name, _)| **name == *OWN_LABEL))
+    scrape.target.key & KEY_TAG_MASK == KEY_TAG
+        && (labels.is_empty() || labels.iter().any(|(name, _)| **name == *AGGREGATION_LABEL))
 }
 
 pub(crate) fn is_note(scrape: &Scrape) -> bool {
-    is_own(scrape) && scrape.target.key == NOTE_KEY
+    is_result_or_note(scrape) && scrape.target.key == NOTE_KEY
 }
 
-/// Whether a record only has the zeros at start timestamps. Unlike a scrape it has no `up`, so all
-/// its samples have timestamps of their own.
-pub(crate) fn is_zeros(scrape: &Scrape) -> bool {
+/// Whether a record holds only the synthetic zero samples that are written at series' start
+/// timestamps. It is recognised by all its samples having their own timestamps, which a scrape's
+/// `up` never has.
+pub(crate) fn is_start_zeros(scrape: &Scrape) -> bool {
     let stamped = scrape.sides.as_ref().map(|sides| sides.timestamps.len());
     scrape.layout.len > 0 && stamped == Some(scrape.layout.len as usize)
 }
 
-/// The automatic series, which come last and begin with `up`, and their values.
-fn automatic(scrape: &Scrape) -> Option<(&Run, &[f64])> {
+/// The series that are added to every scrape, and their values. They form the last run, which
+/// begins with `up`.
+fn automatic_series(scrape: &Scrape) -> Option<(&Run, &[f64])> {
     let run = scrape.layout.runs.last()?;
     let first = scrape.layout.len.checked_sub(run.to - run.from)?;
     Some((run, scrape.values.get(first as usize..)?))
 }
 
 pub(crate) fn is_up(scrape: &Scrape) -> bool {
-    automatic(scrape).is_some_and(|(_, values)| values.first() == Some(&1.0))
+    automatic_series(scrape).is_some_and(|(_, values)| values.first() == Some(&1.0))
 }
 
-/// A failed scrape without the series that it lists only for the sake of a limit, if it has any.
-pub(crate) fn without_unsent(scrape: &Scrape) -> Option<Scrape> {
+/// A failed scrape may list series only so that a limit keeps counting them. Returns a copy with
+/// just `up` and the other automatic series, or `None` if there is nothing to remove.
+pub(crate) fn without_unsent_series(scrape: &Scrape) -> Option<Scrape> {
     if scrape.layout.runs.len() < 2 || is_up(scrape) {
         return None;
     }
-    let (run, values) = automatic(scrape)?;
+    let (run, values) = automatic_series(scrape)?;
     Some(Scrape {
         target: scrape.target.clone(),
         route: scrape.route.clone(),
@@ -92,77 +99,84 @@ pub(crate) fn without_unsent(scrape: &Scrape) -> Option<Scrape> {
     })
 }
 
-/// The last values of a target's inputs, as `f3ba5ddf` hands them over.
+/// The last values of a target's inputs, in the format in which the old release `f3ba5ddf` hands
+/// them over.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
 pub(crate) struct LastValues {
     /// Each value with its timestamp.
     pub(crate) floats: BTreeMap<u64, (f64, i64)>,
     pub(crate) histograms: BTreeMap<u64, Box<[u8]>>,
-    /// The fingerprints of the rules whose inputs are all here.
+    /// The fingerprints of the rules for which these values are complete.
     pub(crate) rules: Vec<u64>,
 }
 
-/// Puts parcels into a handover, in the place of a histogram. A handover has no other histograms,
-/// and nodes without aggregation do not look at them.
-pub(crate) fn attach(handover: &mut Scrape, parcels: &[u8]) {
-    if parcels.len() <= HANDED_BYTES_MAX && handover.layout.len > 0 {
-        let bytes = [&[PARCELS_VERSION][..], parcels].concat().into();
+/// Stores encoded snapshots in a handover record, in the column for native histograms. A handover
+/// does not otherwise use that column, and nodes without aggregation ignore it.
+pub(crate) fn attach(handover: &mut Scrape, snapshots: &[u8]) {
+    if snapshots.len() <= HANDOVER_SNAPSHOT_BYTES_MAX && handover.layout.len > 0 {
+        let bytes = [&[SNAPSHOTS_VERSION][..], snapshots].concat().into();
         handover.sides.get_or_insert_default().histograms = vec![SideBytes { index: 0, bytes }];
     }
 }
 
-/// The note of what came with a handover.
-pub(crate) fn attached(handover: &Scrape) -> Option<Note> {
+/// Converts the state that is attached to a handover, if any, into a note.
+pub(crate) fn attached_note(handover: &Scrape) -> Option<Note> {
     let side = handover.sides.as_ref()?.histograms.first()?;
-    match side.bytes.strip_prefix(&[PARCELS_VERSION]) {
-        Some(parcels) => Some(Note::Arrived(parcels.to_vec())),
+    match side.bytes.strip_prefix(&[SNAPSHOTS_VERSION]) {
+        Some(snapshots) => Some(Note::Arrived(snapshots.to_vec())),
         None => decode(handover).map(Note::HandedOver),
     }
 }
 
-/// What aggregation must know about a target beyond its scrapes. The order is part of the format.
+/// An event of a target that the rules cannot learn from its scrapes. The order of the variants is
+/// part of the stored format.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub(crate) enum Note {
-    /// It has been handed over without its inputs.
+    /// The target was handed over to this node without any snapshots.
     Moved,
-    /// A node of `f3ba5ddf` has counted it up to these values.
+    /// The target was handed over by a node that runs the old release `f3ba5ddf`, and that has
+    /// counted it up to these values.
     HandedOver(LastValues),
-    /// It is handed over, and counts on its next owner in the intervals that end from `at_ms` on.
+    /// The target is being handed over, and counts on its next owner in the intervals that end at
+    /// or after `at_ms`.
     Left { at_ms: i64 },
-    /// It is a second or later replica. Only `f3ba5ddf` has logged this.
+    /// The target is a second or later replica. Only the old release `f3ba5ddf` wrote this note.
     Replica,
-    /// It has come with these parcels.
+    /// The target was handed over to this node with these encoded snapshots.
     Arrived(Vec<u8>),
-    /// It is no longer scraped here, but has neither a handover nor staleness markers.
+    /// The target is no longer scraped here, but gets neither a handover nor staleness markers.
     Dropped,
-    /// Its series are going to get markers at `at_ms`. Those with timestamps of their own do only
-    /// if it `ends_all`.
+    /// The target's series will get staleness markers at `at_ms`. Series with their own timestamps
+    /// get them only if `ends_all` is set.
     Removed { at_ms: i64, ends_all: bool },
-    /// It has neither left nor been removed after all.
+    /// Cancels an earlier `Left` or `Removed`: the target stays on this node after all.
     Stays,
-    /// Its assignment has ended, and it has no next owner. All rules have seen the `baseline`.
+    /// The target's assignment has ended, and it has no next owner. `baseline` describes its last
+    /// successful scrape, if all rules have seen that.
     Unowned {
         interval_ms: i64,
         baseline: Baseline,
     },
-    /// Its successful scrapes have these `Scraped::settings` from the next record on.
+    /// From the next record on, the target's successful scrapes have this `Scraped::settings`
+    /// hash.
     Settings(u64),
 }
 
 impl Note {
-    /// The target's key and the note in a record for which `is_note` holds.
+    /// Decodes the target's key and the note from a record for which `is_note` is true.
     pub(crate) fn of(record: &Scrape) -> Option<(u64, Self)> {
         decode(record)
     }
 }
 
-/// Makes the records of notes.
+/// Builds the WAL records for notes from a template record.
 #[derive(Debug)]
-pub(crate) struct Notes(Scrape);
+pub(crate) struct NoteBuilder(Scrape);
 
-impl Default for Notes {
+impl Default for NoteBuilder {
     fn default() -> Self {
-        let (mut name, mut bytes) = (LabelsBuilder::new(), Vec::new());
+        let mut name = LabelsBuilder::new();
+        let mut bytes = Vec::new();
         name.set_text("__name__", "ringscrape_aggregation_note");
         labels::encode(&name, &mut bytes);
         let entry = BlockEntry {
@@ -173,7 +187,7 @@ impl Default for Notes {
             target: Target::new(NOTE_KEY, Box::default()),
             route: Route::new([NOTES_ROUTE]),
             timestamp_ms: 0,
-            layout: Layout::new([run_of(bytes, vec![entry], Box::default())].into()),
+            layout: Layout::new([new_block_run(bytes, vec![entry], Box::default())].into()),
             values: vec![0.0],
             stale: Box::default(),
             sides: None,
@@ -181,7 +195,7 @@ impl Default for Notes {
     }
 }
 
-impl Notes {
+impl NoteBuilder {
     /// The record of a note about the target `key`.
     pub(crate) fn record(&self, key: u64, note: &Note, timestamp_ms: i64) -> Arc<Scrape> {
         let bytes = encode(&(key, note));
@@ -197,8 +211,12 @@ impl Notes {
     }
 }
 
-/// All series of a new block that takes no labels from its target.
-pub(crate) fn run_of(bytes: Vec<u8>, entries: Vec<BlockEntry>, families: Box<[Family]>) -> Run {
+/// Builds a block that takes no labels from its target, and returns a run of all its series.
+pub(crate) fn new_block_run(
+    bytes: Vec<u8>,
+    entries: Vec<BlockEntry>,
+    families: Box<[Family]>,
+) -> Run {
     let to = entries.len() as u32;
     let labels = BlockLabels {
         bytes: bytes.into(),

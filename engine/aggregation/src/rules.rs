@@ -1,21 +1,22 @@
-//! Lists the rules of the configured endpoints, and tells which running rule each continues.
+//! Builds the list of rules from the configured endpoints, and matches each to the running rule
+//! whose state it continues.
 
 use crate::Counts;
 
 use crate::results::Results;
-use crate::stripe::Naming;
-use ringscrape_model::division::Division;
+use crate::stripe::ResultNaming;
+use ringscrape_model::division::SeriesDivision;
 use ringscrape_model::relabel::shaping::{AggregationRule, Shaping};
 use ringscrape_model::routing::split_member;
-use ringscrape_model::settings::Endpoint;
+use ringscrape_model::settings::EndpointConfig;
 use ringscrape_wal::definition::Route;
 use std::sync::{Arc, Mutex, PoisonError};
 use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
 
-/// The process, as results name it.
+/// The identity of this process in the node label of results.
 #[derive(Debug, Clone, Default)]
 pub struct Node {
-    /// Its name in the cluster, or that of its host.
+    /// The node's name in the cluster, or else the host name.
     pub name: String,
     /// Whether it is a node of a cluster.
     pub is_clustered: bool,
@@ -24,63 +25,68 @@ pub struct Node {
 /// One rule of one entry of `remote_write`.
 #[derive(Debug, Clone)]
 pub struct Rule {
-    /// Stays the same from the rule's start to its end in this process. Later rules have higher
-    /// ones.
+    /// Identifies the rule for as long as it runs in this process. Rules that are added later get
+    /// higher numbers.
     pub serial: u64,
-    /// The entry's name, or the identity of its only endpoint.
+    /// The name of the `remote_write` entry, or the identity of its only endpoint.
     pub entry: String,
     /// The entry's endpoints: one for each of its `urls`.
-    pub endpoints: Vec<Arc<Endpoint>>,
+    pub endpoints: Vec<Arc<EndpointConfig>>,
     /// The rule's settings, and what its results are labelled with.
-    pub naming: Naming,
-    /// The identities of the endpoints, and then their former ones.
+    pub naming: ResultNaming,
+    /// The current identities of the endpoints, followed by the identities that they had before a
+    /// change of configuration.
     pub(crate) identities: Vec<Box<str>>,
-    /// The names that its checkpoint has, or had under the entry's former identities.
-    pub(crate) files: Vec<u64>,
-    /// The time of the last results of the rule that this one replaces, if their names may be
-    /// equal.
-    pub(crate) after_ms: Option<i64>,
-    /// Set for a rule that only the previous run had.
-    pub(crate) fate: Option<Fate>,
-    pub(crate) figures: Arc<Mutex<RuleFigures>>,
+    /// The file numbers under which the rule's checkpoint may be stored: first the current one,
+    /// then those derived from former identities.
+    pub(crate) checkpoint_files: Vec<u64>,
+    /// Set if this rule replaces one whose results may have the same names. This rule's results
+    /// must be later than this time.
+    pub(crate) results_after_ms: Option<i64>,
+    /// Set only for a rule of the previous run that no configured rule continues.
+    pub(crate) final_action: Option<FinalAction>,
+    pub(crate) stats: Arc<Mutex<RuleStats>>,
 }
 
-/// What becomes of a rule of the previous run, once it has read that run's records.
+/// What is done with a rule of the previous run, once the rule has read that run's records.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Fate {
-    /// It gives its last results, and their staleness markers.
-    Ends,
-    /// It is saved for the next run.
-    IsSaved,
-    /// It gives the results of its open interval, and is saved.
-    IsFlushed,
+pub(crate) enum FinalAction {
+    /// The rule writes its last results, and then staleness markers for them.
+    End,
+    /// The rule's checkpoint is saved for the next run.
+    Save,
+    /// The rule writes the results of its open interval, and its checkpoint is saved.
+    FlushAndSave,
 }
 
 /// The rules of the previous run.
 #[derive(Debug, Default)]
-pub struct Earlier {
+pub struct PreviousRules {
     pub(crate) rules: Vec<Rule>,
-    /// Whether that was a node of a cluster.
+    /// Whether the previous run was a node of a cluster.
     pub is_clustered: bool,
 }
 
-impl Earlier {
-    /// Whether there were none.
+impl PreviousRules {
+    /// Whether the previous run had no rules.
     pub fn is_empty(&self) -> bool {
         self.rules.is_empty()
     }
 
-    /// The settings of a process that only brings their checkpoints up to the end of the log. It
-    /// `flushes` the open intervals too, except for a node, whose peers have ended its results.
-    pub fn catching_up(mut self, flushes: bool) -> Settings {
+    /// Returns the settings for a process that does not scrape, and only brings the rules'
+    /// checkpoints up to the end of the WAL. If `flushes` is set, the open intervals get results
+    /// too, except on a cluster node, whose results its peers have already marked stale.
+    pub fn catch_up_settings(mut self, flushes: bool) -> Settings {
         let fate = match flushes && !self.is_clustered {
-            true => Fate::IsFlushed,
-            false => Fate::IsSaved,
+            true => FinalAction::FlushAndSave,
+            false => FinalAction::Save,
         };
-        self.rules.iter_mut().for_each(|own| own.fate = Some(fate));
+        self.rules
+            .iter_mut()
+            .for_each(|rule| rule.final_action = Some(fate));
         Settings {
             generation: 1,
-            earlier: self.rules,
+            previous_rules: self.rules,
             ..Settings::default()
         }
     }
@@ -88,10 +94,10 @@ impl Earlier {
 
 /// The counters and gauges of one rule, as of its last interval.
 #[derive(Debug, Clone, Copy, Default)]
-pub struct RuleFigures {
+pub struct RuleStats {
     /// What has happened to the input samples.
     pub counts: Counts,
-    /// The samples and staleness markers of results.
+    /// The number of samples and staleness markers that were written as results.
     pub results: u64,
     /// Checkpoints that could not be written.
     pub saves_failed: u64,
@@ -100,26 +106,28 @@ pub struct RuleFigures {
     /// Gauge: the series of results that have not ended.
     pub series: u64,
     /// Gauge: the end of the interval whose results come next, in milliseconds since the epoch.
-    pub open_ms: i64,
-    /// Whether an interval has ended, and no sample has been an input yet.
+    pub open_interval_end_ms: i64,
+    /// Whether the rule has completed an interval without ever matching a sample.
     pub matches_nothing: bool,
 }
 
-impl RuleFigures {
-    /// For how long the next results have been due.
+impl RuleStats {
+    /// How long ago the open interval ended, or 0 if it has not ended. `None` before the rule has
+    /// started.
     pub fn lag_ms(&self, now_ms: i64) -> Option<i64> {
-        (self.open_ms > 0).then(|| (now_ms - self.open_ms).max(0))
+        (self.open_interval_end_ms > 0).then(|| (now_ms - self.open_interval_end_ms).max(0))
     }
 }
 
 impl Rule {
-    /// Its counters and gauges.
-    pub fn figures(&self) -> RuleFigures {
-        *self.figures.lock().unwrap_or_else(PoisonError::into_inner)
+    /// The rule's counters and gauges.
+    pub fn stats(&self) -> RuleStats {
+        *self.stats.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Names the rule's parcels in a handover. It is equal on nodes that group series alike.
-    pub(crate) fn parcel_id(&self) -> u64 {
+    /// Identifies the rule's snapshots in a handover. Nodes compute the same id if their rules
+    /// group series in the same way.
+    pub(crate) fn snapshot_id(&self) -> u64 {
         xxh3_64_with_seed(
             tenant_text(&self.naming).as_bytes(),
             self.naming.rule.fingerprint,
@@ -136,46 +144,48 @@ pub struct JobHashes {
     pub clustered: u64,
 }
 
-/// What the shards and the aggregator do from some time on.
+/// One version of the aggregation settings, which the shards and the aggregator share.
 #[derive(Debug, Default)]
 pub struct Settings {
-    /// Rises with each change.
+    /// The version number, which rises with each change.
     pub generation: u64,
-    /// When they were made. The rules that are not among them end then.
+    /// When these settings were made. A running rule that they omit ends at this time.
     pub at_ms: i64,
-    /// Which jobs are scraped.
+    /// Hashes that reveal a change of the scrape jobs.
     pub jobs: JobHashes,
-    /// All rules.
+    /// The configured rules of all endpoints.
     pub rules: Vec<Rule>,
     /// The rules of the previous run that no configured rule continues.
-    pub earlier: Vec<Rule>,
+    pub previous_rules: Vec<Rule>,
     /// All endpoints.
-    pub endpoints: Arc<[Arc<Endpoint>]>,
+    pub endpoints: Arc<[Arc<EndpointConfig>]>,
 }
 
 impl Settings {
-    /// The earlier rules, and then the configured ones.
+    /// The rules that remain from the previous run, followed by the configured ones.
     pub fn all_rules(&self) -> impl Iterator<Item = &Rule> {
-        self.earlier.iter().chain(&self.rules)
+        self.previous_rules.iter().chain(&self.rules)
     }
 }
 
-/// The rules of a process.
+/// Tracks the rules of a process across reloads.
 #[derive(Debug, Default)]
 pub struct Rules {
     node: Node,
-    serials: u64,
+    /// The highest serial number that has been allocated to a rule.
+    last_serial: u64,
     settings: Arc<Settings>,
 }
 
 impl Rules {
-    /// No rules yet. The first ones continue or replace the `earlier` ones.
-    pub fn new(node: Node, earlier: Earlier) -> Self {
+    /// Starts without configured rules. Those of the first `apply` continue or replace the
+    /// `earlier` rules of the previous run.
+    pub fn new(node: Node, earlier: PreviousRules) -> Self {
         Self {
             node,
-            serials: earlier.rules.len() as u64,
+            last_serial: earlier.rules.len() as u64,
             settings: Arc::new(Settings {
-                earlier: earlier.rules,
+                previous_rules: earlier.rules,
                 ..Settings::default()
             }),
         }
@@ -186,99 +196,118 @@ impl Rules {
         &self.settings
     }
 
-    /// The target keys under which this node's results are logged, and those of the staleness
-    /// markers for the results of other nodes.
+    /// Returns two lists of target keys: those of the records with this node's results, and those
+    /// of the records with staleness markers for other nodes' results.
     pub fn keys(&self) -> (Vec<u64>, Vec<u64>) {
         let namings = || self.settings.all_rules().map(|rule| &rule.naming);
         (
             namings().flat_map(Results::keys).collect(),
-            Vec::from_iter(namings().map(|own| Results::ending_key(&own.rule))),
+            Vec::from_iter(namings().map(|naming| Results::peer_markers_key(&naming.rule))),
         )
     }
 
-    /// Makes the rules of these endpoints the running ones. Returns whether the settings are new.
-    pub fn apply(&mut self, endpoints: &[Arc<Endpoint>], jobs: JobHashes, now_ms: i64) -> bool {
+    /// Makes the rules of these endpoints the running ones. Returns whether the settings have
+    /// changed.
+    pub fn apply(
+        &mut self,
+        endpoints: &[Arc<EndpointConfig>],
+        jobs: JobHashes,
+        now_ms: i64,
+    ) -> bool {
         let before = self.settings.clone();
         if before.generation > 0 && *before.endpoints == *endpoints && before.jobs == jobs {
             return false;
         }
         let mut rules = Vec::<Rule>::new();
-        for members in endpoints.chunk_by(|a, b| name_of(a) == name_of(b)) {
-            if let Some(shaping) = members[0].shaping() {
-                let rule = |rule| self.rule((members, shaping), rule, endpoints);
+        for members in endpoints.chunk_by(|a, b| entry_name(a) == entry_name(b)) {
+            if let Some(shaping) = members[0].shaping.as_ref() {
+                let rule = |rule| self.build_rule(members, shaping, rule, endpoints);
                 rules.extend(shaping.rules.iter().map(rule));
             }
         }
-        let is_in = |list: &[Rule], rule: &Rule| list.iter().any(|own| own.serial == rule.serial);
-        let running = self.running();
+        let is_in = |list: &[Rule], rule: &Rule| {
+            list.iter()
+                .any(|other_rule| other_rule.serial == rule.serial)
+        };
+        let running = self.running_rules();
         let gone = Vec::from_iter(running.iter().filter(|rule| !is_in(&rules, rule)));
         for rule in rules.iter_mut().filter(|rule| !is_in(running, rule)) {
             let alike = gone.iter().filter(|old| may_have_same_names(old, rule));
-            if let Some(old) = alike.max_by_key(|old| likeness(old, rule)) {
-                (rule.after_ms, rule.naming.stripes) = (Some(now_ms + 2), old.naming.stripes);
+            if let Some(old) = alike.max_by_key(|old| similarity(old, rule)) {
+                rule.results_after_ms = Some(now_ms + 2);
+                rule.naming.stripe_seed = old.naming.stripe_seed;
             }
         }
         let mut earlier = match before.generation {
             0 => gone.into_iter().cloned().collect(),
-            _ => before.earlier.clone(),
+            _ => before.previous_rules.clone(),
         };
         for rule in &mut earlier {
-            let mut own = endpoints.iter().filter(|own| name_of(own) == rule.entry);
-            rule.naming.is_typed = own.any(|own| own.otlp().is_some());
+            let mut of_entry = endpoints
+                .iter()
+                .filter(|endpoint| entry_name(endpoint) == rule.entry);
+            rule.naming.declares_types = of_entry.any(|endpoint| endpoint.otlp.is_some());
         }
         self.settings = Arc::new(Settings {
             generation: before.generation + 1,
             at_ms: now_ms,
             jobs,
             rules,
-            earlier,
+            previous_rules: earlier,
             endpoints: endpoints.into(),
         });
         true
     }
 
     /// The rules that the next settings may continue.
-    fn running(&self) -> &[Rule] {
+    fn running_rules(&self) -> &[Rule] {
         match self.settings.generation {
-            0 => &self.settings.earlier,
+            0 => &self.settings.previous_rules,
             _ => &self.settings.rules,
         }
     }
 
-    /// The running rule that this one continues, or a new one.
-    fn rule(
+    /// Builds the `Rule` for one configured rule of the entry whose endpoints are `members`. If a
+    /// running rule has the same checkpoint, the new one inherits its serial number and stats.
+    fn build_rule(
         &mut self,
-        (members, shaping): (&[Arc<Endpoint>], &Shaping),
+        members: &[Arc<EndpointConfig>],
+        shaping: &Shaping,
         rule: &Arc<AggregationRule>,
-        endpoints: &[Arc<Endpoint>],
+        endpoints: &[Arc<EndpointConfig>],
     ) -> Rule {
         let is_free = |name: &&str| {
             !endpoints
                 .iter()
-                .any(|own| name_of(own) == *name || own.identity == *name)
+                .any(|endpoint| entry_name(endpoint) == *name || endpoint.identity == *name)
         };
-        let former = members.iter().flat_map(|one| &one.former_identities);
-        // Of several entries that have come from one, the first continues it.
+        let former = members
+            .iter()
+            .flat_map(|endpoint| &endpoint.former_identities);
+        // If a reload has split one entry into several, only the first inherits the old entry's
+        // state.
         let is_first = |name: &&String| {
             let first = endpoints
                 .iter()
-                .find(|own| own.former_identities.contains(name));
-            first.is_some_and(|own| name_of(own) == name_of(&members[0]))
+                .find(|endpoint| endpoint.former_identities.contains(name));
+            first.is_some_and(|endpoint| entry_name(endpoint) == entry_name(&members[0]))
         };
         let former = Vec::from_iter(former.filter(is_first).map(String::as_str).filter(is_free));
-        let present = members.iter().map(|one| one.identity.as_str());
-        let divisions = members.iter().filter_map(|one| Division::route_entry(one));
+        let present = members.iter().map(|endpoint| endpoint.identity.as_str());
+        let divisions = members
+            .iter()
+            .filter_map(|endpoint| SeriesDivision::route_entry(endpoint));
         let mut route = Vec::from_iter(present.clone().map(Box::from).chain(divisions));
         route.sort_unstable();
         route.dedup();
         let has_label = self.node.is_clustered || shaping.is_node_label_set;
-        let mut naming = Naming {
+        let mut naming = ResultNaming {
             rule: rule.clone(),
             node: has_label.then(|| (shaping.node_label.clone(), self.node.name.clone())),
-            tenants: members[0].routing().tenants.clone(),
-            route: Route::new(route.iter().map(|one| &**one)),
-            stripes: rule.fingerprint,
-            is_typed: members[0].otlp().is_some(),
+            tenants: members[0].routing.tenants.clone(),
+            route: Route::new(route.iter().map(|entry| &**entry)),
+            stripe_seed: rule.fingerprint,
+            declares_types: members[0].otlp.is_some(),
         };
         let (label, node) = naming.node.clone().unwrap_or_default();
         let rest = format!(
@@ -286,42 +315,46 @@ impl Rules {
             rule.fingerprint,
             tenant_text(&naming)
         );
-        let entry = name_of(&members[0]);
+        let entry = entry_name(&members[0]);
         let of_urls = former
             .iter()
-            .filter_map(|one| Some(split_member(one)?.0))
+            .filter_map(|identity| Some(split_member(identity)?.0))
             .filter(is_free);
         let names = [entry]
             .into_iter()
             .chain(former.iter().copied())
             .chain(of_urls);
         let files = Vec::from_iter(names.map(|name| xxh3_64(format!("{name}\0{rest}").as_bytes())));
-        self.serials += 1;
-        let running = (self.running().iter()).find(|own| files.contains(&own.files[0]));
-        naming.stripes = running.map_or(naming.stripes, |own| own.naming.stripes);
+        self.last_serial += 1;
+        let running = self
+            .running_rules()
+            .iter()
+            .find(|rule| files.contains(&rule.checkpoint_files[0]));
+        naming.stripe_seed = running.map_or(naming.stripe_seed, |rule| rule.naming.stripe_seed);
         Rule {
-            serial: running.map_or(self.serials, |own| own.serial),
+            serial: running.map_or(self.last_serial, |rule| rule.serial),
             entry: entry.to_owned(),
             endpoints: members.to_vec(),
             naming,
             identities: present.chain(former).map(Box::from).collect(),
-            files,
-            after_ms: running.and_then(|own| own.after_ms),
-            fate: None,
-            figures: running.map(|own| own.figures.clone()).unwrap_or_default(),
+            checkpoint_files: files,
+            results_after_ms: running.and_then(|rule| rule.results_after_ms),
+            final_action: None,
+            stats: running.map(|rule| rule.stats.clone()).unwrap_or_default(),
         }
     }
 }
 
-/// The endpoint's identity, or the name of the entry of whose `urls` it is one.
-fn name_of(endpoint: &Endpoint) -> &str {
-    let member = split_member(&endpoint.identity).filter(|_| endpoint.routing().spread.is_some());
+/// The name of the endpoint's `remote_write` entry if that has several `urls`, or else the
+/// endpoint's identity.
+fn entry_name(endpoint: &EndpointConfig) -> &str {
+    let member = split_member(&endpoint.identity).filter(|_| endpoint.routing.spread.is_some());
     member.map_or(&endpoint.identity, |(name, _)| name)
 }
 
-/// The settings that decide a group's tenant.
-fn tenant_text(naming: &Naming) -> String {
-    (naming.tenants.as_ref()).map_or_else(String::new, |tenants| {
+/// The settings that decide a group's tenant, as text for hashing.
+fn tenant_text(naming: &ResultNaming) -> String {
+    naming.tenants.as_ref().map_or_else(String::new, |tenants| {
         format!(
             "\0{}\0{}",
             tenants.label,
@@ -331,19 +364,25 @@ fn tenant_text(naming: &Naming) -> String {
 }
 
 fn may_have_same_names(old: &Rule, new: &Rule) -> bool {
-    let (a, b) = (&old.naming.rule, &new.naming.rule);
+    let a = &old.naming.rule;
+    let b = &new.naming.rule;
     let is_renamed =
-        |own: &AggregationRule| own.keep_metric_names || !own.output_relabel_configs.is_empty();
+        |rule: &AggregationRule| rule.keep_metric_names || !rule.output_relabel_configs.is_empty();
     let has_same_suffix =
         (&a.interval_text, &a.by, &a.without) == (&b.interval_text, &b.by, &b.without);
-    let has_same_entry =
-        old.entry == new.entry || (old.identities.iter()).any(|one| new.identities.contains(one));
+    let has_same_entry = old.entry == new.entry
+        || old
+            .identities
+            .iter()
+            .any(|identity| new.identities.contains(identity));
     has_same_entry && (has_same_suffix || is_renamed(a) || is_renamed(b))
 }
 
-/// Tells which of several removed rules a new one is most likely to stand for.
-fn likeness(old: &Rule, new: &Rule) -> [bool; 3] {
-    let (a, b) = (&old.naming.rule, &new.naming.rule);
+/// Scores how similar a new rule is to a removed one. The new rule is taken to replace the removed
+/// rule with the highest score.
+fn similarity(old: &Rule, new: &Rule) -> [bool; 3] {
+    let a = &old.naming.rule;
+    let b = &new.naming.rule;
     [
         a.has(&b.outputs),
         a.selectors == b.selectors,

@@ -1,4 +1,5 @@
-//! Remembers the targets that bring a rule's inputs, and the time for which each counts here.
+//! Tracks the targets from which a rule's inputs come, and the period in which each target counts
+//! on this node.
 
 use crate::baseline::Baseline;
 use crate::plan::Plan;
@@ -8,71 +9,86 @@ use serde::{Deserialize, Serialize};
 use std::ops::{Index, IndexMut};
 use std::sync::Arc;
 
-/// One stay of a target on this node. An input refers to the source that has scraped it last.
+/// One uninterrupted period in which this node owns a target. Each input refers to the source that
+/// has scraped it last.
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
 pub(crate) struct Source {
     pub(crate) key: u64,
     pub(crate) interval_ms: i64,
-    /// The timestamps of the last scrape on any node, and of the last one that failed.
+    /// The timestamp of the target's last scrape on any node.
     pub(crate) last_ms: i64,
+    /// The timestamp of the last failed scrape.
     pub(crate) down_ms: i64,
     pub(crate) baseline: Baseline,
-    /// Whether another node may have counted it up to values that are not known here.
+    /// Whether the inputs' earlier values are missing: another node may have counted the target up
+    /// to values that are not known here.
     pub(crate) lacks_past: bool,
-    /// When it came without a handover, if another node may have scraped it. Series that it lacked
-    /// then may be old ones.
+    /// When the target arrived without a handover, if another node may have scraped it before.
+    /// While this is set, a series that appears may be an old one, so its first value is no
+    /// increase.
     pub(crate) taken_ms: Option<i64>,
-    /// The timestamp of the first successful scrape without a past, and its values by input.
+    /// The timestamp and the values (by input id) of the first successful scrape, if the earlier
+    /// values were missing. A late snapshot uses them to add the increase in between.
     pub(crate) opening: Option<(i64, Vec<(u64, f64)>)>,
-    /// It counts in the intervals that end after `from_ms`, and not after `left_ms`.
+    /// The target counts here in the intervals that end after `from_ms`, up to and including
+    /// `left_ms`.
     pub(crate) from_ms: i64,
     pub(crate) left_ms: Option<i64>,
-    /// A later time from which it counts in `sum`, see `Takeovers`.
+    /// The output `sum` includes the target only in intervals that end after this time. Until then,
+    /// the previous owner's last result still includes it; see `Takeovers`.
     pub(crate) sum_from_ms: i64,
-    /// When it was given up without a handover.
+    /// When this node stopped scraping the target without handing it over.
     pub(crate) dropped_ms: Option<i64>,
-    /// The timestamp of the staleness markers that are going to be logged, and whether series with
-    /// timestamps of their own get some too.
+    /// Set if the target is removed: the timestamp of its staleness markers, and whether series
+    /// with their own timestamps get markers too.
     pub(crate) removed: Option<(i64, bool)>,
-    /// Whether the ids of its inputs have its key in place of its labels, as `f3ba5ddf` has them.
+    /// Whether the inputs' ids were computed from the target's key instead of its labels, as in the
+    /// old release `f3ba5ddf`. `convert_relative_ids` corrects them.
     pub(crate) has_relative_ids: bool,
+    /// Whether the current run of the process has scraped or received the target, as opposed to
+    /// restoring it from a checkpoint or the WAL.
     #[serde(skip)]
     pub(crate) is_of_this_run: bool,
-    /// Whether it has been handed over, and not yet been scraped here.
+    /// Whether the target was handed over to this node, and has not been scraped here yet.
     pub(crate) is_expected: bool,
-    /// As in `Scraped`.
+    /// See `Scraped::is_local`.
     pub(crate) is_local: bool,
     #[serde(skip)]
     pub(crate) plan: Option<Arc<Plan>>,
-    /// The inputs at the positions of `plan`. With relative ids, all its inputs.
+    /// The slot in `Inputs` of each input in `plan`. With `has_relative_ids`, the slots of all the
+    /// source's inputs.
     #[serde(skip)]
     pub(crate) slots: Box<[u32]>,
 }
 
 impl Source {
-    /// Whether no slot lies between its last scrape and one at `at_ms`.
-    pub(crate) fn is_next(&self, at_ms: i64) -> bool {
+    /// Whether a scrape at `at_ms` directly follows the last known one, with no scheduled scrape in
+    /// between.
+    pub(crate) fn is_next_scrape(&self, at_ms: i64) -> bool {
         at_ms - self.last_ms < self.interval_ms * 3 / 2
     }
 
-    /// Makes the source count in the interval of its first scrape here, at `at_ms`. If the previous
-    /// owner had the target beyond that interval, it has counted the `sum`, but not this scrape's
-    /// rate.
-    pub(crate) fn begin_by(&mut self, at_ms: i64, closed_ms: i64, rule_interval_ms: i64) {
+    /// Moves `from_ms` back so that the source counts in the interval of its first scrape here, at
+    /// `at_ms`. If the previous owner was to count that interval, it has included the target in
+    /// `sum`, but could not include this scrape's rate.
+    pub(crate) fn count_from_scrape(&mut self, at_ms: i64, closed_ms: i64, rule_interval_ms: i64) {
         let counted_ms = round_up(self.last_ms, rule_interval_ms).max(closed_ms);
         let from_ms = counted_ms.max(at_ms - 1);
         if from_ms < self.from_ms {
-            (self.sum_from_ms, self.from_ms) = (self.sum_from_ms.max(self.from_ms), from_ms);
+            self.sum_from_ms = self.sum_from_ms.max(self.from_ms);
+            self.from_ms = from_ms;
         }
     }
 
-    /// Whether it has come from a node that knew nothing of it, and has not been scraped since.
-    pub(crate) fn is_blank(&self) -> bool {
+    /// Whether the target came from a node that had no state for it, and has not been scraped
+    /// since.
+    pub(crate) fn has_no_state(&self) -> bool {
         self.lacks_past && self.last_ms == 0
     }
 
-    /// Whether it has begun without a past, which is worth knowing even if it has no inputs.
-    pub(crate) fn is_opening(&self) -> bool {
+    /// Whether the source began without its inputs' earlier values. Such a source is kept even if
+    /// it has no inputs.
+    pub(crate) fn began_without_values(&self) -> bool {
         self.lacks_past || self.opening.is_some() || self.taken_ms.is_some()
     }
 }
@@ -99,12 +115,12 @@ impl IndexMut<u32> for Sources {
 }
 
 impl Sources {
-    /// The latest source of a target.
-    pub(crate) fn of(&self, key: u64) -> Option<u32> {
+    /// The number of a target's latest source.
+    pub(crate) fn latest_of(&self, key: u64) -> Option<u32> {
         self.latest.get(&key).copied()
     }
 
-    /// Adds a target's latest source.
+    /// Adds a source, which becomes its target's latest, and returns its number.
     pub(crate) fn add(&mut self, source: Source) -> u32 {
         let key = source.key;
         let number = self.list.insert(source) as u32;
@@ -114,20 +130,29 @@ impl Sources {
         number
     }
 
-    /// All numbers are below this.
+    /// An upper bound (exclusive) of the source numbers.
     pub(crate) fn capacity(&self) -> usize {
         self.list.capacity()
     }
 
-    /// All sources. The latest one of each target comes after its others.
+    /// All sources with their numbers. A target's latest source comes after its older ones.
     pub(crate) fn iter(&self) -> impl Iterator<Item = (u32, &Source)> {
-        let all = || self.list.iter().map(|(number, one)| (number as u32, one));
-        let is_latest = |(number, one): &(u32, &Source)| self.of(one.key) == Some(*number);
-        (all().filter(move |one| !is_latest(one))).chain(all().filter(is_latest))
+        let all = || {
+            self.list
+                .iter()
+                .map(|(number, source)| (number as u32, source))
+        };
+        let is_latest =
+            |(number, source): &(u32, &Source)| self.latest_of(source.key) == Some(*number);
+        all()
+            .filter(move |entry| !is_latest(entry))
+            .chain(all().filter(is_latest))
     }
 
     pub(crate) fn retain(&mut self, mut keeps: impl FnMut(u32, &mut Source) -> bool) {
-        self.list.retain(|number, one| keeps(number as u32, one));
-        (self.latest).retain(|_, number| self.list.contains(*number as usize));
+        self.list
+            .retain(|number, source| keeps(number as u32, source));
+        self.latest
+            .retain(|_, number| self.list.contains(*number as usize));
     }
 }

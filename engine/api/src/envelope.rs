@@ -1,6 +1,6 @@
 //! Wraps a handler's data or error in the JSON envelope of Prometheus' API.
 
-use crate::work::{ANSWERS, SEARCHES, Unfinished};
+use crate::work::{RESPONSE_POOL, SEARCH_POOL, WorkError};
 use axum::http::StatusCode;
 use axum::response::{IntoResponse, Response};
 use ringscrape_model::interrupt::Interrupted;
@@ -10,7 +10,8 @@ pub(crate) fn success(data: &impl Serialize) -> Response {
     axum::Json(serde_json::json!({ "status": "success", "data": data })).into_response()
 }
 
-/// Like [`success`], but makes no tree of `data`, and so does not sort its keys.
+/// Like [`success`], but serialises `data` without an intermediate JSON tree, and so does not sort
+/// its keys.
 pub(crate) fn large_success(data: &impl Serialize) -> Response {
     #[derive(Serialize)]
     struct Envelope<T> {
@@ -30,27 +31,27 @@ pub(crate) fn bad_data(text: &str) -> Response {
     failure(StatusCode::BAD_REQUEST, "bad_data", text)
 }
 
-impl From<Unfinished> for Response {
-    fn from(cause: Unfinished) -> Self {
+impl From<WorkError> for Response {
+    fn from(cause: WorkError) -> Self {
         let text = cause.to_string();
         match cause {
-            Unfinished::Interrupted(Interrupted::TooCostly(_)) => bad_data(&text),
-            Unfinished::Failed => failure(StatusCode::INTERNAL_SERVER_ERROR, "internal", &text),
+            WorkError::Interrupted(Interrupted::TooCostly(_)) => bad_data(&text),
+            WorkError::Failed => failure(StatusCode::INTERNAL_SERVER_ERROR, "internal", &text),
             _ => failure(StatusCode::SERVICE_UNAVAILABLE, "timeout", &text),
         }
     }
 }
 
-/// Puts an answer together on another thread, so that it delays no other request.
+/// Builds a response on another thread, so that it delays no other request.
 pub(crate) async fn run_blocking<T: Send + 'static>(
     work: impl FnOnce() -> T + Send + 'static,
 ) -> Result<T, Response> {
-    Ok(ANSWERS.run(work).await?)
+    Ok(RESPONSE_POOL.run(work).await?)
 }
 
 /// Like [`run_blocking`], for work that compiles or applies a caller's selector, rules or search.
 pub(crate) async fn run_search<T: Send + 'static>(
     work: impl FnOnce() -> T + Send + 'static,
 ) -> Result<T, Response> {
-    Ok(SEARCHES.run(work).await?)
+    Ok(SEARCH_POOL.run(work).await?)
 }

@@ -1,6 +1,6 @@
 //! Middleware that checks basic authentication and adds the configured response headers.
 
-use super::{Context, Query, ask};
+use super::{Context, ControlRequest, ask};
 use axum::extract::{Request, State};
 use axum::http::request::Parts;
 use axum::http::{HeaderValue, StatusCode, header};
@@ -13,7 +13,7 @@ use std::net::IpAddr;
 
 /// Prefix of the paths that are authorised by the roles in the tokens file. On these paths, a
 /// client with a role needs no password.
-const WITH_ROLES: &str = "/agent/api/v1/";
+const ROLE_PATH_PREFIX: &str = "/agent/api/v1/";
 
 /// Request extension that holds the name of the authenticated user.
 #[derive(Debug, Clone)]
@@ -23,7 +23,7 @@ pub(super) struct User(pub(super) String);
 pub(super) async fn gate(State(context): State<Context>, request: Request, next: Next) -> Response {
     let site = context.sites.current();
     let (mut parts, body) = request.into_parts();
-    let mut response = match admit(&context, &site, &mut parts).await {
+    let mut response = match authenticate(&context, &site, &mut parts).await {
         Ok(()) => next.run(Request::from_parts(parts, body)).await,
         Err(refusal) => *refusal,
     };
@@ -33,12 +33,16 @@ pub(super) async fn gate(State(context): State<Context>, request: Request, next:
     response
 }
 
-async fn admit(context: &Context, site: &Site, parts: &mut Parts) -> Result<(), Box<Response>> {
+async fn authenticate(
+    context: &Context,
+    site: &Site,
+    parts: &mut Parts,
+) -> Result<(), Box<Response>> {
     if site.users.is_empty() {
         return Ok(());
     }
     let field = parts.headers.get(header::AUTHORIZATION);
-    if let Some((name, password)) = field.and_then(|field| basic(field.as_bytes())) {
+    if let Some((name, password)) = field.and_then(|field| parse_basic_auth(field.as_bytes())) {
         // Every request that arrives over a connection has a `Peer`.
         let peer = parts.extensions.get::<Peer>();
         let from = peer.map_or(IpAddr::from([0; 4]), |peer| peer.address.ip());
@@ -50,15 +54,15 @@ async fn admit(context: &Context, site: &Site, parts: &mut Parts) -> Result<(), 
             Verdict::Wrong => Err(unauthorized()),
             Verdict::Busy => {
                 let text = "too many password checks in progress; retry later\n";
-                let answer = (
+                let response = (
                     StatusCode::SERVICE_UNAVAILABLE,
                     [(header::RETRY_AFTER, "1")],
                     text,
                 );
-                Err(Box::new(answer.into_response()))
+                Err(Box::new(response.into_response()))
             }
         }
-    } else if parts.uri.path().starts_with(WITH_ROLES) && has_role(context, parts).await? {
+    } else if parts.uri.path().starts_with(ROLE_PATH_PREFIX) && has_role(context, parts).await? {
         Ok(())
     } else {
         context.sites.note_unauthorized();
@@ -67,21 +71,23 @@ async fn admit(context: &Context, site: &Site, parts: &mut Parts) -> Result<(), 
 }
 
 async fn has_role(context: &Context, parts: &Parts) -> Result<bool, Box<Response>> {
-    let service = ask(context, Query::Service).await.map_err(Box::new)?;
+    let service = ask(context, ControlRequest::Service)
+        .await
+        .map_err(Box::new)?;
     Ok(service.is_some_and(|service| service.access.knows(parts)))
 }
 
 fn unauthorized() -> Box<Response> {
-    let mut answer = (StatusCode::UNAUTHORIZED, "Unauthorized\n").into_response();
+    let mut response = (StatusCode::UNAUTHORIZED, "Unauthorized\n").into_response();
     let scheme = HeaderValue::from_static("Basic realm=\"ringscrape\", charset=\"UTF-8\"");
-    answer
+    response
         .headers_mut()
         .insert(header::WWW_AUTHENTICATE, scheme);
-    Box::new(answer)
+    Box::new(response)
 }
 
 /// The name and the password after the scheme `Basic` (RFC 7617).
-fn basic(field: &[u8]) -> Option<(String, Vec<u8>)> {
+fn parse_basic_auth(field: &[u8]) -> Option<(String, Vec<u8>)> {
     let (scheme, encoded) = field.split_at_checked("basic ".len())?;
     if !scheme.eq_ignore_ascii_case(b"basic ") {
         return None;
@@ -101,9 +107,9 @@ mod tests {
         let is = |name: &str, password: &str| Some((name.to_owned(), password.into()));
         // The example from RFC 7617, section 2.
         let field = b"Basic QWxhZGRpbjpvcGVuIHNlc2FtZQ==";
-        assert_eq!(basic(field), is("Aladdin", "open sesame"));
-        assert_eq!(basic(b"bASIC  YTpiOmM="), is("a", "b:c"));
-        assert_eq!(basic(b"Basic Og=="), is("", ""));
+        assert_eq!(parse_basic_auth(field), is("Aladdin", "open sesame"));
+        assert_eq!(parse_basic_auth(b"bASIC  YTpiOmM="), is("a", "b:c"));
+        assert_eq!(parse_basic_auth(b"Basic Og=="), is("", ""));
         for wrong in [
             "",
             "Basic",
@@ -113,7 +119,7 @@ mod tests {
             "Basic /zph",
             "Basic ?",
         ] {
-            assert_eq!(basic(wrong.as_bytes()), None, "{wrong}");
+            assert_eq!(parse_basic_auth(wrong.as_bytes()), None, "{wrong}");
         }
     }
 }

@@ -39,14 +39,18 @@ impl StateFilter {
 #[derive(Serialize)]
 #[serde(rename_all = "camelCase")]
 pub(crate) struct Targets<'a> {
-    #[serde(serialize_with = "one_by_one")]
+    #[serde(serialize_with = "serialize_each_target")]
     active_targets: Vec<&'a TargetStatus>,
     dropped_target_counts: Map<String, Value>,
     dropped_targets: Vec<Value>,
 }
 
-/// A tree of all targets would take several times the memory of their text.
-fn one_by_one<S: Serializer>(statuses: &[&TargetStatus], out: S) -> Result<S::Ok, S::Error> {
+/// Serialises the targets one at a time, because a JSON tree of all of them would take several
+/// times the memory of their text.
+fn serialize_each_target<S: Serializer>(
+    statuses: &[&TargetStatus],
+    out: S,
+) -> Result<S::Ok, S::Error> {
     out.collect_seq(statuses.iter().map(|status| active_target(status)))
 }
 
@@ -62,7 +66,7 @@ pub(crate) fn targets<'a>(
     let wanted = |job: &str| pool.is_none_or(|pool| pool == job);
     let active = statuses
         .iter()
-        .filter(|one| filter.has_active() && wanted(one.job()));
+        .filter(|status| filter.has_active() && wanted(status.job()));
     let mut dropped = Vec::new();
     let mut counts = Map::new();
     for job in jobs.iter().filter(|job| wanted(&job.name)) {

@@ -1,12 +1,14 @@
 //! The HTTP API and web UI of a node.
 //!
-//! Probes are answered on the network thread, and all else where `work` runs it. The answers come
+//! Probes are answered on the network thread, and all else where `work` runs it. The responses come
 //! from the control loop, over bounded channels, except those about series, which `inspect` gets
 //! from the shards.
 
 #![forbid(unsafe_code)]
 
+mod admission;
 pub mod cluster;
+mod compat;
 pub mod configs;
 mod discovered;
 mod discovery;
@@ -24,18 +26,17 @@ mod router;
 mod sending;
 mod status;
 mod target_list;
-mod turns;
 mod web;
 mod work;
 
+pub use compat::{ApiOptions, Query, router};
 pub(crate) use json::StateFilter;
 pub use ringscrape_shard::status::{Health, TargetMetadata, TargetStatus};
-pub use router::router;
 pub use status::ProcessStatus;
 #[doc(hidden)]
 pub use {
     inspect::Inspector,
-    push::Pushes,
+    push::PushHandler,
     router::{monitoring_router, router_with},
 };
 
@@ -51,10 +52,22 @@ use std::sync::Arc;
 use tokio::sync::{mpsc, oneshot};
 
 /// A request from the API to the control loop.
+#[doc(hidden)]
 #[derive(Debug)]
-pub enum Query {
-    /// All targets, for `/api/v1/targets`.
-    Targets(oneshot::Sender<TargetsView>),
+pub enum ControlRequest {
+    /// The targets for `/api/v1/targets`. The response may have more than what is selected.
+    Targets {
+        /// Selects one job.
+        job: Option<String>,
+        /// Whether the active targets are needed.
+        with_active: bool,
+        /// Receives the result.
+        reply: oneshot::Sender<TargetsView>,
+    },
+    /// The targets of each job, whoever owns them; `None` if the [`Fleet`] has them.
+    Lists(oneshot::Sender<Option<Vec<TargetList>>>),
+    /// The problems of a process without a cluster, if the control loop knows them.
+    Fitness(oneshot::Sender<Option<cluster::fitness::NodeFitness>>),
     /// All jobs with their discovered targets, in configuration order.
     Jobs(oneshot::Sender<Vec<DiscoveredJob>>),
     /// The metric metadata of this node's targets.
@@ -75,25 +88,25 @@ pub enum Query {
         /// The keys of the targets; `None` selects all.
         keys: Option<Vec<u64>>,
         /// Receives the result.
-        answer: oneshot::Sender<Vec<TargetStatus>>,
+        reply: oneshot::Sender<Vec<TargetStatus>>,
     },
     /// This node's status of stored configurations.
     Configs {
         /// The names of the configurations; `None` selects all.
         names: Option<Vec<String>>,
         /// Receives the result.
-        answer: oneshot::Sender<NodeConfigs>,
+        reply: oneshot::Sender<NodeConfigs>,
     },
-    /// The end positions of this node's write-ahead logs when it sent the target handover messages
+    /// The end positions of this node's WALs when it sent the target handover messages
     /// with these ids.
     Marks(Vec<u64>, oneshot::Sender<Vec<Mark>>),
-    /// For each set of log positions (`Mark`), the remote-write endpoints that have not yet
+    /// For each set of WAL positions (`Mark`), the remote-write endpoints that have not yet
     /// acknowledged all data before it.
-    Lacking {
-        /// The write-ahead log positions to check, as returned by [`Query::Marks`].
+    Unacknowledged {
+        /// The WAL positions to check, as returned by [`ControlRequest::Marks`].
         marks: Vec<Mark>,
         /// Receives the result.
-        answer: oneshot::Sender<Vec<Vec<String>>>,
+        reply: oneshot::Sender<Vec<Vec<String>>>,
     },
     /// The sources of targets, for `/api/v1/discovery`.
     Discovery(oneshot::Sender<ringscrape_discovery::Status>),
@@ -104,14 +117,14 @@ pub enum Query {
         /// `true` to drain, `false` to own targets again.
         is_drained: bool,
         /// Receives the result.
-        answer: oneshot::Sender<Result<(), String>>,
+        reply: oneshot::Sender<Result<(), String>>,
     },
     /// Declare a silent member dead, so that its targets are taken over.
     Forget {
         /// The member's name.
         node: String,
         /// Receives the reason if it is refused.
-        answer: oneshot::Sender<Result<(), String>>,
+        reply: oneshot::Sender<Result<(), String>>,
     },
     /// The scraping service, which runs stored configurations; `None` if it is off.
     Service(oneshot::Sender<Option<configs::Service>>),
@@ -119,26 +132,7 @@ pub enum Query {
     Reload(oneshot::Sender<Result<(), String>>),
 }
 
-/// Further requests to the control loop. [`Query`] is public API and cannot get new variants.
-#[doc(hidden)]
-#[derive(Debug)]
-pub enum MoreQuery {
-    /// The targets of each job, whoever owns them.
-    Lists(oneshot::Sender<Vec<TargetList>>),
-    /// The problems of a process without a cluster.
-    Fitness(oneshot::Sender<cluster::fitness::NodeFitness>),
-    /// Like [`Query::Targets`], but the answer may lack what is not asked for.
-    Targets {
-        /// Selects one job.
-        job: Option<String>,
-        /// Whether the active targets are asked for.
-        with_active: bool,
-        /// Receives the result.
-        answer: oneshot::Sender<TargetsView>,
-    },
-}
-
-/// The answer to `/-/ready`.
+/// The response to `/-/ready`.
 #[derive(Debug)]
 pub enum Readiness {
     /// A shard is not running yet, or the node has not been given its share of the cluster's
@@ -190,10 +184,15 @@ pub struct DiscoveredJob {
 }
 
 /// What the API allows.
+#[doc(hidden)]
 #[derive(Debug, Clone, Copy, Default)]
-pub struct ApiOptions {
-    /// `--web.enable-lifecycle`: `/-/reload` is served.
+pub struct Permissions {
+    /// `--web.enable-lifecycle`: `/-/reload` and `/-/quit` are served.
     pub lifecycle: bool,
+    /// `--web.enable-reload`: `/-/reload` is served, also for GET.
+    pub reloads: bool,
+    /// Whether silent nodes may be declared dead.
+    pub forgets_nodes: bool,
     /// `--config.enable-read-api`: the YAML of stored configurations is shown.
     pub reads_configs: bool,
 }
@@ -202,14 +201,8 @@ pub struct ApiOptions {
 #[derive(Clone)]
 struct Context {
     /// Channel to the control loop.
-    queries: mpsc::Sender<Query>,
-    /// `None` if the control loop knows only [`Query`], and so puts the targets into its [`Fleet`].
-    more_queries: Option<mpsc::Sender<MoreQuery>>,
-    options: ApiOptions,
-    /// Whether silent nodes may be declared dead.
-    forgets_nodes: bool,
-    /// `--web.enable-reload`.
-    reloads: bool,
+    queries: mpsc::Sender<ControlRequest>,
+    options: Permissions,
     /// State shared by requests to the configuration API.
     configs: Arc<configs::Shared>,
     /// The web configuration, with the users who may log in.
@@ -217,46 +210,45 @@ struct Context {
     inspector: Inspector,
 }
 
-const STOPPING: &str = "no answer: ringscrape is stopping, or a shard is stuck";
+const STOPPING_MESSAGE: &str = "no response: ringscrape is stopping, or a shard is stuck";
 
-/// Asks the control loop. Gives `None` if it does not answer.
-async fn query<Q, T>(
-    queries: &mpsc::Sender<Q>,
-    question: impl FnOnce(oneshot::Sender<T>) -> Q,
+/// Asks the control loop. Gives `None` if it does not respond.
+async fn query<T>(
+    queries: &mpsc::Sender<ControlRequest>,
+    request: impl FnOnce(oneshot::Sender<T>) -> ControlRequest,
 ) -> Option<T> {
-    let (answer, answered) = oneshot::channel();
-    queries.send(question(answer)).await.ok()?;
-    answered.await.ok()
+    let (reply, response) = oneshot::channel();
+    queries.send(request(reply)).await.ok()?;
+    response.await.ok()
 }
 
-/// Asks the control loop. If it does not answer, returns the error response for the handler to
+/// Asks the control loop. If it does not respond, returns the error response for the handler to
 /// send.
 async fn ask<T>(
     context: &Context,
-    question: impl FnOnce(oneshot::Sender<T>) -> Query,
+    request: impl FnOnce(oneshot::Sender<T>) -> ControlRequest,
 ) -> Result<T, Response> {
-    ask_on(&context.queries, question).await
+    let stopping = || {
+        (
+            StatusCode::SERVICE_UNAVAILABLE,
+            format!("{STOPPING_MESSAGE}\n"),
+        )
+            .into_response()
+    };
+    query(&context.queries, request).await.ok_or_else(stopping)
 }
 
-async fn ask_on<Q, T>(
-    queries: &mpsc::Sender<Q>,
-    question: impl FnOnce(oneshot::Sender<T>) -> Q,
-) -> Result<T, Response> {
-    let stopping = || (StatusCode::SERVICE_UNAVAILABLE, format!("{STOPPING}\n")).into_response();
-    query(queries, question).await.ok_or_else(stopping)
-}
-
-/// The targets whose owners `fleet` has.
+/// All discovered targets. `fleet` says which node owns each of them.
 async fn targets_of(context: &Context, fleet: &Fleet) -> Result<FleetTargets, Response> {
-    Ok(match &context.more_queries {
-        Some(queries) => FleetTargets::new(ask_on(queries, MoreQuery::Lists).await?),
+    Ok(match ask(context, ControlRequest::Lists).await? {
+        Some(lists) => FleetTargets::new(lists),
         None => FleetTargets::of(&fleet.targets),
     })
 }
 
 /// All targets, and who owns them.
 async fn ask_fleet(context: &Context) -> Result<(Fleet, FleetTargets), Response> {
-    let fleet = ask(context, Query::Fleet).await?;
+    let fleet = ask(context, ControlRequest::Fleet).await?;
     let targets = targets_of(context, &fleet).await?;
     Ok((fleet, targets))
 }

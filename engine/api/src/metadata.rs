@@ -5,8 +5,8 @@ use crate::cluster::Selector;
 use crate::envelope::{bad_data, success};
 use crate::json::labels_object;
 use crate::parameters::{Parameters, number, parameter};
-use crate::work::{ANSWERS, Pool, SEARCHES};
-use crate::{Context, Query, TargetMetadata, ask};
+use crate::work::{Pool, RESPONSE_POOL, SEARCH_POOL};
+use crate::{Context, ControlRequest, TargetMetadata, ask};
 use axum::extract::State;
 use axum::response::Response;
 use ringscrape_wal::definition::Family;
@@ -20,14 +20,14 @@ pub(crate) async fn by_metric(
     context: State<Context>,
     parameters: Parameters,
 ) -> Result<Response, Response> {
-    respond(&context, parameters, &ANSWERS, list_by_metric).await
+    respond(&context, parameters, &RESPONSE_POOL, list_by_metric).await
 }
 
 pub(crate) async fn by_target(
     context: State<Context>,
     parameters: Parameters,
 ) -> Result<Response, Response> {
-    respond(&context, parameters, &SEARCHES, list_by_target).await
+    respond(&context, parameters, &SEARCH_POOL, list_by_target).await
 }
 
 async fn respond(
@@ -36,7 +36,7 @@ async fn respond(
     pool: &'static Pool,
     list: fn(&[TargetMetadata], &Parameters) -> Result<Value, String>,
 ) -> Result<Response, Response> {
-    let targets = ask(context, Query::Metadata).await?;
+    let targets = ask(context, ControlRequest::Metadata).await?;
     let listed = pool.run(move || {
         list(&targets, &parameters).map_or_else(|text| bad_data(&text), |data| success(&data))
     });
@@ -70,19 +70,19 @@ fn list_by_target(targets: &[TargetMetadata], parameters: &Parameters) -> Result
     let selector = Selector::parse(parameter(parameters, "match_target").unwrap_or("{}"));
     let selector = selector.map_err(|reason| format!("match_target: {reason}"))?;
     let mut found = Vec::new();
-    for one in targets
+    for target in targets
         .iter()
-        .filter(|one| selector.matches(&one.target.labels))
+        .filter(|target| selector.matches(&target.target.labels))
     {
         let mut seen = HashSet::new();
-        let families = one.blocks.iter().flat_map(|block| block.all_families());
+        let families = target.blocks.iter().flat_map(|block| block.all_families());
         let families = families.filter(|family| {
             metric.is_none_or(|name| *name == *family.name) && seen.insert(&family.name)
         });
         found.extend(
             families
                 .take(limit - found.len())
-                .map(|family| (&one.target, family)),
+                .map(|family| (&target.target, family)),
         );
         if found.len() > ENTRIES_MAX {
             return Err(format!(

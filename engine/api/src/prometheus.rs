@@ -6,7 +6,7 @@ use crate::configs::{may_read_texts, without_secrets, yaml_text};
 use crate::envelope::{bad_data, failure, run_blocking, run_search, success};
 use crate::json::labels_object;
 use crate::parameters::{Parameters, parameter};
-use crate::{Context, DiscoveredJob, Query, ask};
+use crate::{Context, ControlRequest, DiscoveredJob, ask};
 use axum::Router;
 use axum::extract::State;
 use axum::http::request::Parts;
@@ -21,13 +21,14 @@ use serde_json::{Value, json};
 use std::collections::BTreeMap;
 
 /// The routes below `/api/v1/` that need stored samples or rules.
-const OF_A_SERVER: &str = "query query_range query_exemplars format_query parse_query labels \
+const SERVER_ONLY_ROUTES: &str = "query query_range query_exemplars format_query parse_query labels \
     label/{name}/values series search/{what} read alerts alertmanagers rules status/tsdb \
     status/tsdb/blocks admin/tsdb/{action}";
-/// Those at which Prometheus or vmagent take pushed samples in other protocols.
-const OF_PUSHES: &str = "otlp/v1/metrics import import/{*format}";
-/// Those for Prometheus' own pages.
-const OF_PAGES: &str = "notifications notifications/live status/self_metrics";
+/// The routes at which Prometheus or vmagent accept pushed samples in protocols other than remote
+/// write.
+const UNSUPPORTED_PUSH_ROUTES: &str = "otlp/v1/metrics import import/{*format}";
+/// The routes that serve only Prometheus' own web UI.
+const PROMETHEUS_UI_ROUTES: &str = "notifications notifications/live status/self_metrics";
 /// The most bytes of labels in the steps of one target.
 const STEPS_BYTES_MAX: usize = 4 << 20;
 
@@ -38,11 +39,11 @@ pub(crate) fn routes() -> Router<Context> {
         .route("/api/v1/scrape_pools/config", get(job_config))
         .route("/api/v1/status/walreplay", get(wal_replay))
         .route("/api/v1/targets/relabel_steps", get(relabel_steps))
-        .route("/federate", any(no_queries));
+        .route("/federate", any(reject_query));
     for (paths, refusal) in [
-        (OF_A_SERVER, any(no_queries)),
-        (OF_PUSHES, any(no_pushes)),
-        (OF_PAGES, any(no_pages)),
+        (SERVER_ONLY_ROUTES, any(reject_query)),
+        (UNSUPPORTED_PUSH_ROUTES, any(reject_push)),
+        (PROMETHEUS_UI_ROUTES, any(reject_ui_route)),
     ] {
         for path in paths.split(' ') {
             router = router.route(&format!("/api/v1/{path}"), refusal.clone());
@@ -51,18 +52,18 @@ pub(crate) fn routes() -> Router<Context> {
     router
 }
 
-async fn no_queries() -> Response {
+async fn reject_query() -> Response {
     let text = "unavailable with Prometheus Agent, and with ringscrape: an agent keeps no samples \
                 and evaluates no rules; ask the receiver of `remote_write`";
     failure(StatusCode::UNPROCESSABLE_ENTITY, "execution", text)
 }
 
-async fn no_pushes() -> Response {
+async fn reject_push() -> Response {
     let text = "ringscrape takes no pushed samples here, but only by remote write at /api/v1/write";
     failure(StatusCode::NOT_FOUND, "not_found", text)
 }
 
-async fn no_pages() -> Response {
+async fn reject_ui_route() -> Response {
     let text = "ringscrape does not serve this: see /api/v1/status/runtimeinfo and /metrics";
     failure(StatusCode::NOT_FOUND, "not_found", text)
 }
@@ -72,13 +73,13 @@ async fn openapi() -> impl IntoResponse {
     (content_type, include_str!("../openapi.yaml"))
 }
 
-/// Scraping never waits for a replay, so there is no segment left.
+/// Reports the WAL replay as finished, because scraping never waits for a replay.
 async fn wal_replay() -> Response {
     success(&json!({"min": 0, "max": 0, "current": 0}))
 }
 
 async fn features(context: State<Context>) -> Result<Response, Response> {
-    let flags = ask(&context, Query::Status).await?.flags;
+    let flags = ask(&context, ControlRequest::Status).await?.flags;
     let reloads = flags
         .get("config.auto-reload")
         .is_some_and(|on| on == "true");
@@ -103,7 +104,7 @@ async fn features(context: State<Context>) -> Result<Response, Response> {
 async fn find_job(context: &Context, parameters: &Parameters) -> Result<DiscoveredJob, Response> {
     let name = parameter(parameters, "scrapePool");
     let name = name.ok_or_else(|| bad_data("name a job with the parameter scrapePool"))?;
-    let mut jobs = ask(context, Query::Jobs).await?.into_iter();
+    let mut jobs = ask(context, ControlRequest::Jobs).await?.into_iter();
     jobs.find(|job| job.config.job_name == name).ok_or_else(|| {
         bad_data(&format!(
             "there is no job {name:?}; /api/v1/scrape_pools lists them"
@@ -111,15 +112,15 @@ async fn find_job(context: &Context, parameters: &Parameters) -> Result<Discover
     })
 }
 
-/// A job as its file has it, without secrets.
+/// Serves a job's configuration as written in its file, without secrets.
 async fn job_config(context: State<Context>, parameters: Parameters) -> Result<Response, Response> {
     let job = find_job(&context, &parameters).await?;
-    let files = ask(&context, Query::Status).await?.files;
+    let files = ask(&context, ControlRequest::Status).await?.files;
     run_blocking(move || {
         let name = &job.config.job_name;
         let text = files.iter().find_map(|(_, text)| {
             let root = parse_with_references(&without_secrets(text.expose()).ok()?).ok()?;
-            job_below(&root, name).map(yaml_text)
+            find_job_node(&root, name).map(yaml_text)
         });
         match text {
             Some(text) => success(&json!({"yaml": text})),
@@ -132,13 +133,13 @@ async fn job_config(context: State<Context>, parameters: Parameters) -> Result<R
     .await
 }
 
-fn job_below<'a>(node: &'a Node, name: &str) -> Option<&'a Node> {
-    match (&node.value, node.child("job_name").map(|own| &own.value)) {
+fn find_job_node<'a>(node: &'a Node, name: &str) -> Option<&'a Node> {
+    match (&node.value, node.child("job_name").map(|node| &node.value)) {
         (_, Some(yaml::Value::Text(own))) => (own == name).then_some(node),
-        (yaml::Value::List(items), _) => items.iter().find_map(|item| job_below(item, name)),
+        (yaml::Value::List(items), _) => items.iter().find_map(|item| find_job_node(item, name)),
         _ => ["scrape_configs", "metrics", "prometheus", "configs"]
             .iter()
-            .find_map(|key| job_below(node.child(key)?, name)),
+            .find_map(|key| find_job_node(node.child(key)?, name)),
     }
 }
 
@@ -158,9 +159,11 @@ async fn relabel_steps(
     run_search(move || steps(&job.config.relabel_configs, &Labels::from_pairs(labels))).await
 }
 
-/// One step for each rule. From the rule that drops the target on, they have no labels.
+/// Responds with one step per rule. The step that drops the target, and all later ones, have no
+/// labels.
 fn steps(rules: &Rules, labels: &Labels) -> Response {
-    let (mut outputs, mut bytes) = (Vec::new(), 0);
+    let mut outputs = Vec::new();
+    let mut bytes = 0;
     rules.apply_observed(
         &mut LabelsBuilder::from(labels),
         &mut |_, labels, verdict| {

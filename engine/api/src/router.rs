@@ -1,11 +1,9 @@
 //! Maps request paths and methods to handlers. To add a route, write a handler and add one line to
 //! [`router_with`], and describe it in `openapi.yaml`.
 
+use super::admission::{Admission, admit};
 use super::gate::gate;
-use super::turns::{Turns, take_turn};
-use super::{
-    ApiOptions, Context, MoreQuery, Query, StateFilter, ask, ask_on, cluster, configs, json,
-};
+use super::{Context, ControlRequest, Permissions, StateFilter, ask, cluster, configs, json};
 use crate::envelope::{large_success, run_blocking};
 use crate::inspect::{self, Inspector};
 use crate::{discovered, metadata, push, status, web};
@@ -21,35 +19,16 @@ use std::sync::Arc;
 use tokio::sync::mpsc;
 
 /// Builds the API's router. `queries` is the channel to the control loop.
-pub fn router(
-    queries: mpsc::Sender<Query>,
-    options: ApiOptions,
-    configs: Arc<configs::Shared>,
-    sites: Arc<Sites>,
-) -> Router {
-    router_with(
-        (queries, None),
-        (options, options.lifecycle, false),
-        configs,
-        sites,
-        Inspector::new(Default::default(), options.lifecycle),
-    )
-}
-
-/// Like [`router`], for a node with shards.
 pub fn router_with(
-    (queries, more_queries): (mpsc::Sender<Query>, Option<mpsc::Sender<MoreQuery>>),
-    (options, forgets_nodes, reloads): (ApiOptions, bool, bool),
+    queries: mpsc::Sender<ControlRequest>,
+    options: Permissions,
     configs: Arc<configs::Shared>,
     sites: Arc<Sites>,
     inspector: Inspector,
 ) -> Router {
     let context = Context {
         queries,
-        more_queries,
         options,
-        forgets_nodes,
-        reloads,
         configs,
         sites,
         inspector,
@@ -86,7 +65,7 @@ pub fn router_with(
         .merge(crate::prometheus::routes())
         .merge(web::routes())
         // Turns are taken after the password check, so that strangers get none.
-        .layer(middleware::from_fn_with_state(Turns::new(), take_turn))
+        .layer(middleware::from_fn_with_state(Admission::new(), admit))
         .layer(middleware::from_fn(refuse_foreign_origin))
         .layer(middleware::from_fn_with_state(context.clone(), gate))
         .with_state(context)
@@ -94,22 +73,19 @@ pub fn router_with(
 
 /// The router for `--web.monitoring-address`, which asks for no password.
 pub fn monitoring_router(
-    queries: mpsc::Sender<Query>,
+    queries: mpsc::Sender<ControlRequest>,
     sites: Arc<Sites>,
     inspector: Inspector,
 ) -> Router {
     let context = Context {
         queries,
-        more_queries: None,
-        options: ApiOptions::default(),
-        forgets_nodes: false,
-        reloads: false,
+        options: Permissions::default(),
         configs: Arc::default(),
         sites,
         inspector,
     };
     monitoring_routes()
-        .route_layer(middleware::from_fn_with_state(Turns::new(), take_turn))
+        .route_layer(middleware::from_fn_with_state(Admission::new(), admit))
         .with_state(context)
 }
 
@@ -150,23 +126,31 @@ fn is_foreign(headers: &HeaderMap) -> bool {
 }
 
 async fn metrics(State(context): State<Context>) -> Result<impl IntoResponse, Response> {
-    let text = ask(&context, Query::Metrics).await?;
+    let text = ask(&context, ControlRequest::Metrics).await?;
     let content_type = "text/plain; version=0.0.4; charset=utf-8";
     Ok(([(header::CONTENT_TYPE, content_type)], text))
 }
 
 async fn healthy(State(context): State<Context>) -> impl IntoResponse {
-    (context.inspector.liveness.check()).map(|()| "ringscrape is healthy.\n")
+    context
+        .inspector
+        .liveness
+        .check()
+        .map(|()| "ringscrape is healthy.\n")
 }
 
 async fn ready(State(context): State<Context>) -> Result<Response, Response> {
     use crate::Readiness::{Isolated, Ready, Starting};
-    (context.inspector.liveness.check()).map_err(IntoResponse::into_response)?;
-    // An isolated node still answers 200, so that a load balancer keeps routing to the surviving
+    context
+        .inspector
+        .liveness
+        .check()
+        .map_err(IntoResponse::into_response)?;
+    // An isolated node still responds 200, so that a load balancer keeps routing to the surviving
     // nodes, for example an operator's request to declare the silent nodes dead.
-    let isolated = "ringscrape is ready, but most of its cluster does not answer: targets may be \
+    let isolated = "ringscrape is ready, but most of its cluster does not respond: targets may be \
                     unscraped; see `ringscrape cluster status`.\n";
-    Ok(match ask(&context, Query::Ready).await? {
+    Ok(match ask(&context, ControlRequest::Ready).await? {
         Ready => "ringscrape is ready.\n".into_response(),
         Isolated => isolated.into_response(),
         Starting => (StatusCode::SERVICE_UNAVAILABLE, "ringscrape is starting\n").into_response(),
@@ -196,11 +180,12 @@ async fn quit(context: State<Context>, request: Request) -> Response {
 }
 
 async fn reload(context: State<Context>, request: Request) -> Result<Response, Response> {
-    let is_open = context.reloads && matches!(request.method().as_str(), "GET" | "POST" | "PUT");
+    let is_open =
+        context.options.reloads && matches!(request.method().as_str(), "GET" | "POST" | "PUT");
     if !is_open && let Some(refusal) = refusal(&context, &request, "reloading", "SIGHUP") {
         return Ok(refusal);
     }
-    Ok(match ask(&context, Query::Reload).await? {
+    Ok(match ask(&context, ControlRequest::Reload).await? {
         Ok(()) => StatusCode::OK.into_response(),
         Err(reason) => {
             let text = format!("failed to reload config: {reason}\n");
@@ -218,15 +203,12 @@ async fn targets(
         .map_or(StateFilter::Any, |text| StateFilter::parse(text));
     let pool = parameters.get("scrapePool").cloned();
     let pool = pool.filter(|pool| !pool.is_empty());
-    let selected = |answer| MoreQuery::Targets {
+    let selected = |reply| ControlRequest::Targets {
         job: pool.clone(),
         with_active: filter.has_active(),
-        answer,
+        reply,
     };
-    let view = match &context.more_queries {
-        Some(queries) => ask_on(queries, selected).await?,
-        None => ask(&context, Query::Targets).await?,
-    };
+    let view = ask(&context, selected).await?;
     run_blocking(move || {
         let data = json::targets(&view.statuses, &view.jobs, filter, pool.as_deref());
         large_success(&data)

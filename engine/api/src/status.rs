@@ -3,7 +3,7 @@
 use crate::configs::without_secrets;
 use crate::envelope::{run_blocking, success};
 use crate::json::timestamp;
-use crate::{Context, Query, ask};
+use crate::{Context, ControlRequest, ask};
 use axum::extract::State;
 use axum::response::Response;
 use ringscrape_model::http_client::Secret;
@@ -39,11 +39,11 @@ pub(crate) async fn build_info() -> Response {
 }
 
 pub(crate) async fn flags(State(context): State<Context>) -> Result<Response, Response> {
-    Ok(success(&ask(&context, Query::Status).await?.flags))
+    Ok(success(&ask(&context, ControlRequest::Status).await?.flags))
 }
 
 pub(crate) async fn runtime_info(State(context): State<Context>) -> Result<Response, Response> {
-    let status = ask(&context, Query::Status).await?;
+    let status = ask(&context, ControlRequest::Status).await?;
     Ok(success(&json!({
         "startTime": timestamp(Some(status.started_ms)),
         "CWD": std::env::current_dir().unwrap_or_default().to_string_lossy(),
@@ -56,7 +56,7 @@ pub(crate) async fn runtime_info(State(context): State<Context>) -> Result<Respo
 }
 
 pub(crate) async fn config(State(context): State<Context>) -> Result<Response, Response> {
-    let status = ask(&context, Query::Status).await?;
+    let status = ask(&context, ControlRequest::Status).await?;
     run_blocking(move || {
         let mut files = status.files.iter().map(|(path, text)| {
             // A file that was loaded is always valid YAML.

@@ -1,8 +1,8 @@
-//! Runs the work of requests where it holds up neither a scrape nor a probe, and ends it when the
-//! caller goes.
+//! Runs the work of requests where it delays neither a scrape nor a probe, and cancels it when the
+//! caller disconnects.
 //!
-//! Handlers and other nodes' questions run on the thread `request`. What takes them long goes
-//! through a [`Pool`] to that thread's helpers, which are few and have a low priority.
+//! Handlers and other nodes' requests run on the thread named `request`. They pass slow work
+//! through a [`Pool`] to a few helper threads with a low priority.
 
 use ringscrape_model::interrupt::{self, Interrupt, Interrupted};
 use ringscrape_runtime::background::Background;
@@ -11,21 +11,22 @@ use std::sync::OnceLock;
 use std::time::{Duration, Instant};
 use tokio::sync::{Semaphore, oneshot, watch};
 
-/// For putting answers together and encoding them.
-pub(crate) static ANSWERS: Pool = Pool::new(4, None);
-/// For all that compiles or applies a caller's selector, rules or search.
-pub(crate) static SEARCHES: Pool = Pool::new(2, Some(Duration::from_secs(15)));
-/// For checking and showing stored configurations, which have limits of their own.
-pub(crate) static CONFIGS: Pool = Pool::new(2, None);
+/// The pool for building and encoding responses.
+pub(crate) static RESPONSE_POOL: Pool = Pool::new(4, None);
+/// The pool for work that compiles or applies a caller's selector, rules or search.
+pub(crate) static SEARCH_POOL: Pool = Pool::new(2, Some(Duration::from_secs(15)));
+/// The pool for checking and showing stored configurations. It has no time limit, because
+/// configurations have limits of their own.
+pub(crate) static CONFIG_POOL: Pool = Pool::new(2, None);
 
 tokio::task_local! {
-    /// Is closed when the caller goes.
+    /// A channel that closes when the current handler's caller disconnects.
     static CALLER: watch::Receiver<()>;
 }
 
 /// Why work has no result.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
-pub(crate) enum Unfinished {
+pub(crate) enum WorkError {
     #[error(transparent)]
     Interrupted(#[from] Interrupted),
     #[error(
@@ -36,7 +37,8 @@ pub(crate) enum Unfinished {
     Failed,
 }
 
-/// Starts `task` on the thread of requests, or on this one while the system grants no other.
+/// Starts `task` on the request thread, or on the current thread if the system refuses to create
+/// that one.
 pub(crate) fn spawn(task: impl Future<Output = ()> + Send + 'static) {
     static THREAD: OnceLock<Background> = OnceLock::new();
     let thread = THREAD.get().or_else(|| {
@@ -47,17 +49,19 @@ pub(crate) fn spawn(task: impl Future<Output = ()> + Send + 'static) {
     task::spawn(task::as_request(task));
 }
 
-/// Runs `handler` to its end on the thread of requests. Its caller goes by dropping this future.
-pub(crate) async fn for_caller<T: Send + 'static>(
+/// Runs `handler` to its end on the request thread. Dropping this future tells the handler that its
+/// caller has left.
+pub(crate) async fn run_for_caller<T: Send + 'static>(
     handler: impl Future<Output = T> + Send + 'static,
-) -> Result<T, Unfinished> {
-    let ((_waits, caller), (answer, answered)) = (watch::channel(()), oneshot::channel());
-    spawn(CALLER.scope(caller, async { drop(answer.send(handler.await)) }));
-    answered.await.or(Err(Unfinished::Failed))
+) -> Result<T, WorkError> {
+    let (_waits, caller) = watch::channel(());
+    let (reply, response) = oneshot::channel();
+    spawn(CALLER.scope(caller, async { drop(reply.send(handler.await)) }));
+    response.await.or(Err(WorkError::Failed))
 }
 
-/// Waits for `step`, and drops it if the handler's caller goes.
-pub(crate) async fn while_wanted<T>(step: impl Future<Output = T>) -> Result<T, Unfinished> {
+/// Waits for `step`, and drops it if the handler's caller leaves.
+pub(crate) async fn until_caller_leaves<T>(step: impl Future<Output = T>) -> Result<T, WorkError> {
     let Ok(mut caller) = CALLER.try_with(Clone::clone) else {
         return Ok(step.await);
     };
@@ -68,8 +72,8 @@ pub(crate) async fn while_wanted<T>(step: impl Future<Output = T>) -> Result<T, 
     }
 }
 
-/// A clock for a search that has something to say when `time_max` has passed. The search can also
-/// be interrupted wherever it looks at the clock.
+/// Returns a function that says whether less than `time_max` has passed, for a search that can
+/// return a partial result. Each call is also a point at which the search can be interrupted.
 pub(crate) fn has_time(time_max: Duration) -> impl Fn() -> bool {
     let began = Instant::now();
     move || {
@@ -81,13 +85,14 @@ pub(crate) fn has_time(time_max: Duration) -> impl Fn() -> bool {
 /// The threads for one kind of work, so that it waits for no other kind.
 pub(crate) struct Pool {
     threads: Semaphore,
-    /// Includes the wait for a thread. To keep it, the work's expressions are limited too.
+    /// The time limit, which includes the wait for a thread. If it is set, the work's regular
+    /// expressions are limited too, so that none can overrun it.
     time_max: Option<Duration>,
 }
 
-struct RaiseOnDrop(Interrupt);
+struct InterruptOnDrop(Interrupt);
 
-impl Drop for RaiseOnDrop {
+impl Drop for InterruptOnDrop {
     fn drop(&mut self) {
         self.0.raise();
     }
@@ -99,41 +104,42 @@ impl Pool {
         Self { threads, time_max }
     }
 
-    /// A plain listing need not wait for the searches of others.
+    /// Chooses the pool for a request with this selector. A listing without a selector need not
+    /// wait for other callers' searches.
     pub(crate) fn for_selector(selector: &str) -> &'static Self {
         if selector == "{}" {
-            &ANSWERS
+            &RESPONSE_POOL
         } else {
-            &SEARCHES
+            &SEARCH_POOL
         }
     }
 
-    /// Runs `work` when a thread is free. It is interrupted if the caller goes, the time is up, or
-    /// this future is dropped.
+    /// Runs `work` when a thread is free. It is interrupted if the caller leaves, the time is up,
+    /// or this future is dropped.
     pub(crate) async fn run<T: Send + 'static>(
         &'static self,
         work: impl FnOnce() -> T + Send + 'static,
-    ) -> Result<T, Unfinished> {
-        // Erasing the types has the rest compiled only once.
-        let (answer, answered) = oneshot::channel();
-        self.run_erased(Box::new(|| drop(answer.send(work()))))
+    ) -> Result<T, WorkError> {
+        // Erase the types, so that `run_erased` is compiled only once.
+        let (reply, response) = oneshot::channel();
+        self.run_erased(Box::new(|| drop(reply.send(work()))))
             .await?;
-        answered.await.or(Err(Unfinished::Failed))
+        response.await.or(Err(WorkError::Failed))
     }
 
-    async fn run_erased(&'static self, work: Box<dyn FnOnce() + Send>) -> Result<(), Unfinished> {
+    async fn run_erased(&'static self, work: Box<dyn FnOnce() + Send>) -> Result<(), WorkError> {
         let interrupt = Interrupt::new(self.time_max.is_some());
-        let _raise = RaiseOnDrop(interrupt.clone());
-        let running = while_wanted(async {
+        let _raise = InterruptOnDrop(interrupt.clone());
+        let running = until_caller_leaves(async {
             let thread = self.threads.acquire().await;
             let ended = task::blocking(move || (interrupt.run(work), drop(thread)).0);
-            Ok(ended.await.or(Err(Unfinished::Failed))??)
+            Ok(ended.await.or(Err(WorkError::Failed))??)
         });
         let Some(time_max) = self.time_max else {
             return running.await?;
         };
         let ended = tokio::time::timeout(time_max, running).await;
-        ended.or(Err(Unfinished::TooSlow(time_max)))??
+        ended.or(Err(WorkError::TooSlow(time_max)))??
     }
 }
 
@@ -162,7 +168,7 @@ mod tests {
             endless();
         };
         tokio::select! {
-            result = for_caller(POOL.run(work)) => panic!("{result:?}"),
+            result = run_for_caller(POOL.run(work)) => panic!("{result:?}"),
             thread = begun => assert_eq!(thread.unwrap().name(), Some("request-helper")),
         }
         wait_free(&POOL).await;
@@ -172,7 +178,7 @@ mod tests {
     async fn work_ends_when_its_time_is_up() {
         const TIME: Duration = Duration::from_millis(20);
         static POOL: Pool = Pool::new(1, Some(TIME));
-        assert_eq!(POOL.run(endless).await, Err(Unfinished::TooSlow(TIME)));
+        assert_eq!(POOL.run(endless).await, Err(WorkError::TooSlow(TIME)));
         wait_free(&POOL).await;
     }
 }

@@ -12,9 +12,9 @@ mod slots;
 pub use ownership::{JobVersions, Ownership, SettingsVersion, VersionSlots};
 pub use slots::{Ending, OwnSlots, Until};
 
-/// The shard that scrapes a target. Each shard has its own write-ahead log, so changing this
-/// function moves targets between logs. Whoever changes it must increase the constant `SHARING` in
-/// the engine's `storage.rs`.
+/// The shard that scrapes a target. Each shard has its own WAL, so changing this
+/// function moves targets between WALs. Whoever changes it must increase the constant
+/// `SHARDING_VERSION` in the engine's `storage.rs`.
 pub fn shard_of(key: u64, shard_count: usize) -> usize {
     // The key's lowest bit also decides whether the target is scraped at even or odd ticks of the
     // schedule. Rotating that bit to the top groups targets with the same ticks on the same shards,

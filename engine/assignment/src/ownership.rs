@@ -81,7 +81,8 @@ impl Ownership<'_> {
         key: u64,
         sent_from_ms: Option<i64>,
     ) -> (Option<VersionSlots>, Option<VersionSlots>) {
-        let (mut first, mut second) = (None::<(usize, Window)>, None::<(usize, Window)>);
+        let mut first = None::<(usize, Window)>;
+        let mut second = None::<(usize, Window)>;
         for (index, version) in job.versions.iter().enumerate() {
             let Some(placement) = version.placement(key) else {
                 continue;
@@ -125,15 +126,18 @@ impl Ownership<'_> {
         (first, second)
     }
 
-    /// What becomes of the series of a target that goes on, and that this node has been assigned
-    /// since `from_ms` but is no longer. Two nodes that found a cluster both own it for a moment.
+    /// What becomes of the series of a target that still exists, but whose assignment to this node,
+    /// which began at `from_ms`, has ended without notice. This happens, for example, when two
+    /// nodes bootstrap a cluster at once, and both own the target for a moment.
     #[doc(hidden)]
     pub fn unplanned_ending(&self, job: JobId, placement: &PlacementKey, from_ms: i64) -> Ending {
         let owner = self.timeline.and_then(|timeline| {
             let view = timeline.view_at(self.now_ms);
-            // The targets of a node that was declared dead have been taken over long since.
+            // The targets of a node that was declared dead were taken over long ago, so it hands
+            // nothing over.
             view.index_of(timeline.me())?;
-            (view.owner_of(job, placement)).filter(|owner| *owner != &**timeline.me())
+            view.owner_of(job, placement)
+                .filter(|owner| *owner != &**timeline.me())
         });
         match owner.filter(|_| from_ms <= self.now_ms) {
             Some(owner) => Ending::HandOverTo(owner.into()),
@@ -301,7 +305,9 @@ impl Ownership<'_> {
 
 /// Whether no member has any job.
 fn is_idle(view: &View) -> bool {
-    view.members().iter().all(|one| one.stage.jobs.is_empty())
+    view.members()
+        .iter()
+        .all(|active| active.stage.jobs.is_empty())
 }
 
 /// The hash of a job's settings that this node announces in `view`.

@@ -26,8 +26,9 @@ pub struct Until {
 }
 
 impl Until {
-    /// Whether the last slot, at `slot_ms`, must be given up by now. The next owner's first sample
-    /// could otherwise be sent before its handover arrives, and the receiver would refuse this one.
+    /// Whether it is too late to perform this node's last scheduled scrape, due at `slot_ms`. The
+    /// next owner could send its first sample before the handover arrives, and the receiver would
+    /// then refuse this node's sample as out of order.
     #[doc(hidden)]
     pub fn is_too_late(&self, slot_ms: i64, interval_ms: i64, now_ms: i64) -> bool {
         self.series != Ending::Stale && self.at_ms <= now_ms && now_ms - slot_ms > interval_ms / 2

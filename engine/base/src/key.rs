@@ -9,7 +9,7 @@ pub const REPLICAS_MAX: u8 = 8;
 pub const TOKENS_PER_WEIGHT: u32 = 128;
 
 /// Stable hash of a target. It determines the target's scrape offset and ring position and
-/// identifies it in the log, so the hash function must never change (see [`TargetKey::new`]).
+/// identifies it in the WAL, so the hash function must never change (see [`TargetKey::new`]).
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub struct TargetKey(pub u64);
 
@@ -50,7 +50,7 @@ mod tests {
     use super::*;
 
     /// If this test fails, an upgrade would change every target's scrape offset, its owner and its
-    /// key in the write-ahead log.
+    /// key in the WAL.
     #[test]
     fn keys_never_change() {
         // The published value of XXH3-64 for no input, which confirms the algorithm.

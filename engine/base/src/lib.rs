@@ -1,4 +1,4 @@
-//! The few types and encodings that the log, the cluster and the engine share.
+//! The few types and encodings that the WAL, the cluster and the engine share.
 //!
 //! This crate is internal. Items that belong to the public API are re-exported by other crates.
 

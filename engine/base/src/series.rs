@@ -33,8 +33,9 @@ impl FamilyKind {
     }
 }
 
-/// The series that every scrape adds, in the order in which they are logged: five for all targets,
-/// six with `extra_scrape_metrics` or `vmagent_scrape_metrics`, and three with a limit on series.
+/// The series that every scrape adds, in the order in which they are written to the WAL: five for
+/// all targets, six with `extra_scrape_metrics` or `vmagent_scrape_metrics`, and three with a limit
+/// on series.
 pub const AUTOMATIC_NAMES: [&str; 14] = [
     "up",
     "scrape_duration_seconds",

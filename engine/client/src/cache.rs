@@ -1,7 +1,7 @@
 //! Holds a value that the shards read for each request, and that one task at a time renews.
 //!
 //! Reading does not wait for an async lock. Such a lock passes from task to task in order, so every
-//! shard would wait until the shards before it had got round to their tasks.
+//! shard would wait until the shards before it had run their tasks.
 
 use std::sync::{Mutex, MutexGuard, PoisonError};
 

@@ -3,7 +3,7 @@
 
 use crate::files::{Files, name_of};
 use crate::tls::TlsSource;
-use crate::tokens::issuer::Machine;
+use crate::tokens::issuer::CredentialSources;
 use crate::tokens::{azure, google, jwt};
 use ringscrape_model::cloud::AzureIdentity;
 use ringscrape_model::http_client::{Auth, Grant, HttpClientConfig, TlsConfig};
@@ -52,8 +52,8 @@ async fn tls_problems(config: &TlsConfig) -> Vec<String> {
 }
 
 async fn check_auth(auth: &Auth) -> Result<(), String> {
-    let machine = Machine::new(None);
-    let files = &machine.files;
+    let sources = CredentialSources::new(None);
+    let files = &sources.files;
     match auth {
         Auth::Basic { username, password } => {
             files.text(username).await?;
@@ -72,11 +72,11 @@ async fn check_auth(auth: &Auth) -> Result<(), String> {
         },
         Auth::AzureAd(settings) => match &settings.identity {
             AzureIdentity::Application { proof, .. } => {
-                azure::proof_text(&machine, "", "", proof).await.map(drop)
+                azure::proof_text(&sources, "", "", proof).await.map(drop)
             }
             AzureIdentity::Managed(_) | AzureIdentity::Sdk(_) => Ok(()),
         },
-        Auth::GoogleIam(Some(file)) => google::login(&machine, file, google::MONITORING)
+        Auth::GoogleIam(Some(file)) => google::login(&sources, file, google::MONITORING)
             .await
             .map(drop),
         Auth::GoogleIam(None) | Auth::SigV4(_) => Ok(()),

@@ -56,7 +56,7 @@ impl Client {
     pub fn for_aws(config: HttpClientConfig, networks: Option<Arc<Networks>>) -> Self {
         let mut client = Self::new(Arc::new(config), networks.clone());
         if let (Some(signer), Some(_)) = (&mut client.signer, &client.config.proxy.url) {
-            signer.machine.remote = Transport::new(&client.config, networks);
+            signer.sources.token_transport = Transport::new(&client.config, networks);
         }
         client
     }
@@ -92,7 +92,8 @@ impl Client {
         Box::pin(self.send_to(request, None))
     }
 
-    /// Like `send`, but perhaps to a chosen one of the host's `addresses`.
+    /// Like `send`, but can direct the request to one specific address out of the host's
+    /// `addresses`.
     #[doc(hidden)]
     pub async fn send_to(
         &self,
@@ -146,13 +147,13 @@ impl Client {
             self.config
                 .headers
                 .iter()
-                .any(|one| one.name.eq_ignore_ascii_case(name))
+                .any(|header| header.name.eq_ignore_ascii_case(name))
         };
         let sent = response
-            .sent
+            .sent_secrets
             .iter()
             .filter(|(name, _)| is_secret_header(name.as_str()) || is_configured(name.as_str()));
-        redact::without(text, sent.map(|(_, value)| value.expose()).collect())
+        redact::redact(text, sent.map(|(_, value)| value.expose()).collect())
     }
 
     /// Returns advice for the user if the status is a redirect or an authentication failure.
@@ -162,7 +163,10 @@ impl Client {
                 "this redirect is not followed: give the final address as `url`".to_owned()
             }
             401 => {
-                let has_credentials = response.sent.iter().any(|(name, _)| name == AUTHORIZATION);
+                let has_credentials = response
+                    .sent_secrets
+                    .iter()
+                    .any(|(name, _)| name == AUTHORIZATION);
                 let challenge = response
                     .header("www-authenticate")
                     .map(|text| self.redacted(response, text));

@@ -34,7 +34,7 @@ pub(crate) const CONNECT_TIMEOUT: Duration = Duration::from_secs(60);
 /// The time for the TCP connection to a host name. Its addresses share it evenly, so that one that
 /// drops packets leaves time for the others and for the request.
 const ADDRESSES_TIMEOUT: Duration = Duration::from_secs(10);
-/// The least share of one address, as in RFC 8305.
+/// The minimum connect timeout per address, as in RFC 8305.
 const ADDRESS_TIMEOUT_MIN: Duration = Duration::from_millis(250);
 /// The idle time before a keep-alive probe.
 pub(crate) const KEEP_ALIVE: Duration = Duration::from_secs(15);
@@ -74,20 +74,23 @@ impl Connector {
     async fn connect(self, origin: Uri) -> Result<Stream, String> {
         let is_https = origin.scheme_str() == Some("https");
         let (host, port) = host_and_port(&origin);
-        let (mut is_proxied, mut is_http2) = (false, false);
+        let mut is_proxied = false;
+        let mut is_http2 = false;
         let mut io = match self.proxies.choose(is_https, host, port) {
             None => self.direct(host, port).await?,
             Some(proxy) => {
                 let needs_tunnel = is_https || self.only_http2;
                 is_proxied = !needs_tunnel && proxy.kind != ProxyKind::Socks5;
-                let io = self.through(proxy, needs_tunnel, host, port).await;
+                let io = self
+                    .connect_via_proxy(proxy, needs_tunnel, host, port)
+                    .await;
                 io.map_err(|cause| format!("proxy {}:{}: {cause}", proxy.host, proxy.port))?
             }
         };
         if is_https {
             let name = self.tls()?.name_for(host)?;
             let secured = self
-                .secure(io, (host, port), name, self.offers_http2)
+                .tls_handshake(io, host, port, name, self.offers_http2)
                 .await?;
             is_http2 = secured.get_ref().1.alpn_protocol() == Some(b"h2");
             io = Box::new(secured);
@@ -100,10 +103,11 @@ impl Connector {
     }
 
     /// Makes the TLS handshake with the server at `host` and `port`.
-    async fn secure(
+    async fn tls_handshake(
         &self,
         io: Box<dyn Io>,
-        (host, port): (&str, u16),
+        host: &str,
+        port: u16,
         name: ServerName<'static>,
         offers_http2: bool,
     ) -> Result<TlsStream<Box<dyn Io>>, String> {
@@ -159,7 +163,7 @@ impl Connector {
         ))
     }
 
-    async fn through(
+    async fn connect_via_proxy(
         &self,
         proxy: &Proxy,
         needs_tunnel: bool,
@@ -187,7 +191,7 @@ impl Connector {
         if proxy.kind == ProxyKind::Https {
             let name = tls::server_name(proxy.host.trim_matches(['[', ']']))?;
             io = Box::new(
-                self.secure(io, (&proxy.host, proxy.port), name, false)
+                self.tls_handshake(io, &proxy.host, proxy.port, name, false)
                     .await?,
             );
         }
@@ -196,7 +200,7 @@ impl Connector {
             match tunnel(&mut io, request.expose()).await {
                 Ok(200..=299) => {}
                 Ok(status) => return Err(explain::proxy_refusal(status)),
-                Err(error) => return Err(format!("no answer to CONNECT: {}", causes(&error))),
+                Err(error) => return Err(format!("no response to CONNECT: {}", causes(&error))),
             }
         }
         Ok(io)
@@ -222,9 +226,13 @@ async fn tunnel(io: &mut Box<dyn Io>, request: &str) -> io::Result<u16> {
     let mut head = Vec::with_capacity(1024);
     while head.len() < HEAD_BYTES_MAX && io.read_buf(&mut head).await? > 0 {
         let mut fields = [httparse::EMPTY_HEADER; 100];
-        let mut answer = httparse::Response::new(&mut fields);
-        if answer.parse(&head).map_err(io::Error::other)?.is_complete() {
-            return Ok(answer.code.unwrap_or_default());
+        let mut response = httparse::Response::new(&mut fields);
+        if response
+            .parse(&head)
+            .map_err(io::Error::other)?
+            .is_complete()
+        {
+            return Ok(response.code.unwrap_or_default());
         }
     }
     Err(io::ErrorKind::UnexpectedEof.into())
@@ -257,12 +265,12 @@ pub(crate) struct Resolver {
     /// Whether `round_robin_dns` is set.
     pub(crate) shuffles: bool,
     /// If set, the address of every name. It comes from an earlier lookup.
-    pub(crate) chosen: Option<SocketAddr>,
+    pub(crate) fixed_address: Option<SocketAddr>,
 }
 
 impl Resolver {
     pub(crate) async fn resolve(&self, host: &str) -> Result<Vec<SocketAddr>, String> {
-        if let Some(address) = self.chosen {
+        if let Some(address) = self.fixed_address {
             return Ok(vec![address]);
         }
         let found = reach::resolve(self.networks.as_deref(), host).await?;
@@ -379,7 +387,7 @@ mod tests {
         for (shuffles, count) in [(false, 1), (true, 3)] {
             let resolver = Resolver {
                 networks: None,
-                chosen: None,
+                fixed_address: None,
                 shuffles,
             };
             let first: HashSet<_> = (0..200)

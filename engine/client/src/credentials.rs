@@ -8,7 +8,7 @@ pub use crate::basic_auth::{basic, user_of};
 use crate::files::Files;
 use crate::tls::{Tls, TlsSource};
 use crate::tokens::Tokens;
-use crate::tokens::renewal::Refusals;
+use crate::tokens::renewal::UnauthorizedBackoff;
 use ringscrape_model::http_client::{Auth, HttpClientConfig, Secret};
 use ringscrape_model::networks::Networks;
 use std::sync::{Arc, Mutex, PoisonError};
@@ -32,7 +32,7 @@ pub struct Credentials {
     tls: TlsSource,
     pub(crate) tokens: Option<Box<Tokens>>,
     fields: Mutex<Arc<[Field]>>,
-    refusals: Mutex<Refusals>,
+    refusals: Mutex<UnauthorizedBackoff>,
 }
 
 impl Credentials {
@@ -62,10 +62,10 @@ impl Credentials {
 
     /// Notes that a scrape got status 401, which may mean that the token is revoked.
     #[doc(hidden)]
-    pub fn note_refusal(&self) {
+    pub fn note_unauthorized(&self) {
         let Some(tokens) = &self.tokens else { return };
         let mut refusals = self.refusals.lock().unwrap_or_else(PoisonError::into_inner);
-        if refusals.renews(tokio::time::Instant::now()) {
+        if refusals.should_renew(tokio::time::Instant::now()) {
             tokens.renew();
         }
     }

@@ -51,7 +51,7 @@ pub fn tls_error(error: &Error) -> String {
         Error::InvalidMessage(
             InvalidMessage::InvalidContentType | InvalidMessage::UnknownProtocolVersion,
         ) => {
-            return "the server does not answer with TLS: if it speaks plain HTTP, use http \
+            return "the server does not respond with TLS: if it speaks plain HTTP, use http \
                     instead of https"
                 .to_owned();
         }
@@ -119,7 +119,7 @@ fn certificate_error(error: &CertificateError) -> String {
             let mut names: Vec<_> = presented
                 .iter()
                 .take(NAMES_MAX)
-                .map(|name| bare(name))
+                .map(|name| bare_name(name))
                 .collect();
             if presented.len() > NAMES_MAX {
                 names.push(format!("{} more", presented.len() - NAMES_MAX));
@@ -149,7 +149,7 @@ fn certificate_error(error: &CertificateError) -> String {
 }
 
 /// Extracts the name from its debug form: `DnsName("a")` becomes `a`.
-fn bare(name: &str) -> String {
+fn bare_name(name: &str) -> String {
     let inner = name.split_once('(').map_or(name, |(_, inner)| inner);
     let shown = inner.trim_matches(['"', ')']).escape_debug();
     shown.take(NAME_CHARS_MAX).collect()

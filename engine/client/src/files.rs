@@ -15,10 +15,10 @@ const FILE_BYTES_MAX: u64 = 4 << 20;
 
 /// A cache of the files that one client reads.
 #[derive(Debug, Default)]
-pub(crate) struct Files(Cache<Vec<Reading>>);
+pub(crate) struct Files(Cache<Vec<CachedFile>>);
 
 #[derive(Debug)]
-struct Reading {
+struct CachedFile {
     path: PathBuf,
     at: Instant,
     text: Result<SecretBytes, String>,
@@ -29,7 +29,8 @@ struct Reading {
 pub(crate) struct SecretBytes(pub(crate) Vec<u8>);
 
 impl SecretBytes {
-    /// Replaces what is not UTF-8. That suits PEM and JSON, but no password.
+    /// The secret as text, with invalid UTF-8 replaced. That is fine for PEM and JSON, but not for
+    /// a password.
     pub(crate) fn text(&self) -> Secret {
         Secret::new(String::from_utf8_lossy(&self.0))
     }
@@ -92,11 +93,12 @@ impl Files {
         if let Some(text) = self.cached(path) {
             return text;
         }
-        let (at, owned) = (Instant::now(), path.to_owned());
+        let at = Instant::now();
+        let owned = path.to_owned();
         let text = task::blocking(move || read(&owned)).await;
         let text = text.unwrap_or_else(|error| Err(io::Error::other(error)));
         let text = text.map_err(|error| error.to_string());
-        self.0.value().push(Reading {
+        self.0.value().push(CachedFile {
             path: path.to_owned(),
             at,
             text: text.clone(),

@@ -19,7 +19,7 @@ use std::time::Duration;
 use tokio::sync::Mutex;
 use tower_service::Service;
 
-/// How long the answer to a ping may take before the connection is closed.
+/// How long the response to a ping may take before the connection is closed.
 const PING_TIMEOUT: Duration = Duration::from_secs(20);
 /// How often a new connection is checked for the server's settings, which hyper does not signal.
 const SETTINGS_PAUSE: Duration = Duration::from_millis(5);
@@ -28,15 +28,15 @@ const ATTEMPTS: usize = 3;
 
 type Body = Full<Bytes>;
 
-/// One of a connection's streams. Dropping it makes room for another request.
+/// One of a connection's streams. Dropping it frees the stream for another request.
 #[derive(Debug)]
-pub(crate) struct Slot {
-    _counted: Arc<()>,
+pub(crate) struct StreamPermit {
+    _reference: Arc<()>,
 }
 
 /// What became of a request.
 pub(crate) enum Outcome {
-    Answered(http::Response<Incoming>, Slot),
+    Responded(http::Response<Incoming>, StreamPermit),
     /// The request is returned, because the server does not speak HTTP/2.
     NotSent(http::Request<Body>),
 }
@@ -60,7 +60,7 @@ struct State {
 struct Connection {
     server: Option<Authority>,
     sender: SendRequest<Body>,
-    /// Has one more reference for each [`Slot`].
+    /// Has one more reference for each [`StreamPermit`].
     slots: Arc<()>,
     streams_max: usize,
 }
@@ -70,9 +70,9 @@ impl Connection {
         Arc::strong_count(&self.slots) - 1
     }
 
-    fn reserve(&self) -> (SendRequest<Body>, Slot) {
-        let _counted = self.slots.clone();
-        (self.sender.clone(), Slot { _counted })
+    fn reserve(&self) -> (SendRequest<Body>, StreamPermit) {
+        let _reference = self.slots.clone();
+        (self.sender.clone(), StreamPermit { _reference })
     }
 }
 
@@ -91,7 +91,7 @@ impl Multiplexer {
                 return Ok(Outcome::NotSent(request));
             };
             match sender.try_send_request(request).await {
-                Ok(response) => return Ok(Outcome::Answered(response, slot)),
+                Ok(response) => return Ok(Outcome::Responded(response, slot)),
                 Err(mut error) => {
                     let unsent = error.take_message();
                     request = unsent.ok_or_else(|| causes(&error.into_error()))?;
@@ -101,22 +101,27 @@ impl Multiplexer {
         Err("the server closes each new connection".to_owned())
     }
 
-    /// Reserves a stream on the oldest connection with room, or else on a new one.
-    async fn reserve(&self, uri: Uri) -> Result<Option<(SendRequest<Body>, Slot)>, String> {
+    /// Reserves a stream on the oldest connection with a free stream, or else on a new one.
+    async fn reserve(&self, uri: Uri) -> Result<Option<(SendRequest<Body>, StreamPermit)>, String> {
         let mut state = self.state.lock().await;
         if state.is_http1 {
             return Ok(None);
         }
-        state.connections.retain(|one| !one.sender.is_closed());
-        let has_room = |one: &&Connection| {
-            one.server.as_ref() == uri.authority() && one.streams() < one.streams_max
+        state
+            .connections
+            .retain(|connection| !connection.sender.is_closed());
+        let has_capacity = |connection: &&Connection| {
+            connection.server.as_ref() == uri.authority()
+                && connection.streams() < connection.streams_max
         };
         let mut reserved = state
             .connections
             .iter()
-            .find(has_room)
+            .find(has_capacity)
             .map(Connection::reserve);
-        state.connections.retain(|one| one.streams() > 0);
+        state
+            .connections
+            .retain(|connection| connection.streams() > 0);
         if reserved.is_none() {
             let connection = self.connect(uri).await?;
             state.is_http1 = connection.is_none();

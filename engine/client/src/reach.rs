@@ -31,7 +31,7 @@ pub(crate) async fn check_proxied(networks: &Networks, host: &str) -> Result<(),
     let found = resolve(None, host.trim_matches(['[', ']']))
         .await
         .unwrap_or_default();
-    match found.iter().all(|one| networks.allows(one.ip())) {
+    match found.iter().all(|address| networks.allows(address.ip())) {
         true => Ok(()),
         false => Err(refusal(host)),
     }
@@ -47,7 +47,7 @@ pub(crate) async fn resolve(
         .map_err(|error| format!("{name}: {error}"))?;
     let allowed: Vec<_> = found
         .into_iter()
-        .filter(|one| networks.is_none_or(|networks| networks.allows(one.ip())))
+        .filter(|address| networks.is_none_or(|networks| networks.allows(address.ip())))
         .collect();
     match allowed.is_empty() {
         true => Err(refusal(name)),

@@ -9,7 +9,7 @@ const SECRET_BYTES_MIN: usize = 4;
 
 /// Redacts the header or form values in `sent` from `text`, as well as the token inside a `Bearer`
 /// value and the password inside a `Basic` value.
-pub(crate) fn without(text: &str, sent: Vec<&str>) -> String {
+pub(crate) fn redact(text: &str, sent: Vec<&str>) -> String {
     if text.is_empty() {
         return String::new();
     }

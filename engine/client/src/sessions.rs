@@ -18,18 +18,18 @@ use std::time::Instant;
 /// The longest life of a session. It covers the expiry of an authority that the server does not
 /// send.
 const AGE_NS_MAX: u64 = 3_600_000_000_000;
-/// A pool forgets its sessions when it would have them with more servers than this.
+/// A pool forgets all its sessions when it would hold sessions for more servers than this.
 const SERVERS_MAX: usize = 1024;
 
 /// The resumable session with one server.
 pub struct Session {
     since_monotonic_ns: u64,
     since_unix_s: u64,
-    stored: Mutex<Stored>,
+    stored: Mutex<SessionData>,
 }
 
 #[derive(Default)]
-struct Stored {
+struct SessionData {
     /// When the first of the server's certificates is no longer valid.
     expiry_unix_s: Option<u64>,
     group: Option<NamedGroup>,
@@ -76,7 +76,7 @@ impl Session {
         stored.expiry_unix_s = ends.chain(stored.expiry_unix_s).min();
     }
 
-    fn stored(&self) -> MutexGuard<'_, Stored> {
+    fn stored(&self) -> MutexGuard<'_, SessionData> {
         self.stored.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }

@@ -40,7 +40,8 @@ fn load() -> Result<Arc<Authorities>, String> {
     Authorities::new(&text).or_else(|cause| Err(format!("{}: {cause}", bundle?.display())))
 }
 
-/// Fails where Go would go on, so that a file that appears a moment later is still loaded.
+/// Reads the CA bundle. Unlike in Go, an unreadable bundle is an error, so that a file that appears
+/// a moment later is still loaded.
 fn read_bundle(path: &Path) -> Result<Vec<u8>, String> {
     let text = files::read(path).map(|text| text.0);
     text.map_err(|cause| format!("cannot read `SSL_CERT_FILE` {}: {cause}", path.display()))

@@ -55,12 +55,12 @@ pub(crate) struct TlsSource {
     /// Whether the settings name HTTP/2 and HTTP/1.1 as ALPN protocols.
     pub(crate) allows_http2: bool,
     files: Files,
-    made: Cache<Option<(Texts, Arc<Tls>)>>,
+    built: Cache<Option<(PemTexts, Arc<Tls>)>>,
 }
 
 /// The PEM contents of `ca`, `cert` and `key`; each is empty if it is not configured.
 #[derive(Debug, Default, PartialEq)]
-struct Texts {
+struct PemTexts {
     ca: Secret,
     cert: Secret,
     key: Secret,
@@ -72,35 +72,35 @@ impl TlsSource {
             config,
             allows_http2: false,
             files: Files::default(),
-            made: Cache::default(),
+            built: Cache::default(),
         }
     }
 
     /// Returns the current settings, which are the same `Arc` until a file changes.
     pub(crate) async fn current(&self) -> Result<Arc<Tls>, String> {
         let texts = self.texts().await?;
-        if let Some(tls) = self.made_from(&texts) {
+        if let Some(tls) = self.cached_for(&texts) {
             return Ok(tls);
         }
-        let _renewal = self.made.begin_renewal().await;
+        let _renewal = self.built.begin_renewal().await;
         // Read again, so that older contents never replace newer ones.
         let texts = self.texts().await?;
-        if let Some(tls) = self.made_from(&texts) {
+        if let Some(tls) = self.cached_for(&texts) {
             return Ok(tls);
         }
         let tls = Arc::new(self.make(&texts).await?);
-        *self.made.value() = Some((texts, tls.clone()));
+        *self.built.value() = Some((texts, tls.clone()));
         Ok(tls)
     }
 
-    fn made_from(&self, texts: &Texts) -> Option<Arc<Tls>> {
-        let made = self.made.value();
-        let (_, tls) = made.as_ref().filter(|(known, _)| known == texts)?;
+    fn cached_for(&self, texts: &PemTexts) -> Option<Arc<Tls>> {
+        let built = self.built.value();
+        let (_, tls) = built.as_ref().filter(|(known, _)| known == texts)?;
         Some(tls.clone())
     }
 
-    async fn texts(&self) -> Result<Texts, String> {
-        let mut texts = Texts::default();
+    async fn texts(&self) -> Result<PemTexts, String> {
+        let mut texts = PemTexts::default();
         if let Some(ca) = &self.config.ca {
             texts.ca = self.files.text(ca).await?;
         }
@@ -111,7 +111,7 @@ impl TlsSource {
         Ok(texts)
     }
 
-    async fn make(&self, texts: &Texts) -> Result<Tls, String> {
+    async fn make(&self, texts: &PemTexts) -> Result<Tls, String> {
         let verifier: Arc<dyn ServerCertVerifier> = match &self.config.ca {
             _ if self.config.insecure_skip_verify => Arc::new(AnyCertificate),
             Some(ca) => Authorities::new(texts.ca.expose().as_bytes())
@@ -149,8 +149,13 @@ impl TlsSource {
     }
 }
 
-fn identity(cert: &Source, key: &Source, texts: &Texts) -> Result<Arc<SingleCertAndKey>, String> {
-    let (cert, key) = (name_of(cert, "cert"), name_of(key, "key"));
+fn identity(
+    cert: &Source,
+    key: &Source,
+    texts: &PemTexts,
+) -> Result<Arc<SingleCertAndKey>, String> {
+    let cert = name_of(cert, "cert");
+    let key = name_of(key, "key");
     let chain = pem::certificates(texts.cert.expose().as_bytes())
         .map_err(|cause| format!("{cert}: {cause}"))?;
     let private = pem::private_key(texts.key.expose().as_bytes())

@@ -6,7 +6,7 @@
 use crate::basic_auth::basic_of_url;
 use crate::connect::{CONNECT_TIMEOUT, Connector, KEEP_ALIVE, Resolver};
 use crate::explain::causes;
-use crate::multiplex::{Multiplexer, Outcome, Slot};
+use crate::multiplex::{Multiplexer, Outcome, StreamPermit};
 use crate::proxy::{Proxies, ProxyKind};
 use crate::tls::{Tls, TlsSource};
 use bytes::Bytes;
@@ -98,9 +98,9 @@ pub struct Response {
     pub headers: HeaderMap,
     body: Incoming,
     trailers: Option<Box<HeaderMap>>,
-    slot: Option<Slot>,
+    slot: Option<StreamPermit>,
     /// The request's headers that were marked as sensitive, kept for redacting the response.
-    pub(crate) sent: Vec<(HeaderName, Secret)>,
+    pub(crate) sent_secrets: Vec<(HeaderName, Secret)>,
 }
 
 impl Response {
@@ -109,7 +109,7 @@ impl Response {
         self.headers.get(name)?.to_str().ok()
     }
 
-    /// Whether the response shares an HTTP/2 connection, which fails if a ping gets no answer.
+    /// Whether the response shares an HTTP/2 connection, which fails if a ping gets no response.
     #[doc(hidden)]
     pub fn is_multiplexed(&self) -> bool {
         self.slot.is_some()
@@ -147,9 +147,9 @@ impl Response {
     /// The connection fails.
     pub async fn read(&mut self, into: &mut Vec<u8>, bytes_max: usize) -> Result<bool, String> {
         while let Some(chunk) = self.chunk().await? {
-            let room = bytes_max.saturating_sub(into.len());
-            into.extend_from_slice(&chunk[..chunk.len().min(room)]);
-            if chunk.len() > room {
+            let capacity = bytes_max.saturating_sub(into.len());
+            into.extend_from_slice(&chunk[..chunk.len().min(capacity)]);
+            if chunk.len() > capacity {
                 return Ok(false);
             }
         }
@@ -197,7 +197,7 @@ thread_local! {
 #[derive(Debug)]
 struct ThreadPools {
     thread: Weak<()>,
-    /// Set if all their connections go to one of the host's addresses.
+    /// Set if all connections of these pools go to this one address of the host.
     address: Option<SocketAddr>,
     pools: [Option<Arc<Pool>>; 2],
 }
@@ -219,7 +219,7 @@ impl Transport {
                 resolver: Resolver {
                     networks,
                     shuffles: config.round_robin_dns,
-                    chosen: None,
+                    fixed_address: None,
                 },
                 proxies: Arc::new(proxies),
                 tls: None,
@@ -243,7 +243,8 @@ impl Transport {
 
     pub(crate) fn use_only_http2(&mut self) {
         if let Ok(connector) = &mut self.connector {
-            (connector.offers_http2, connector.only_http2) = (true, true);
+            connector.offers_http2 = true;
+            connector.only_http2 = true;
         }
     }
 
@@ -326,24 +327,24 @@ impl Transport {
             }
             None => Outcome::NotSent(outgoing),
         };
-        let (answer, slot) = match outcome {
-            Outcome::Answered(answer, slot) => (answer, Some(slot)),
+        let (response, slot) = match outcome {
+            Outcome::Responded(response, slot) => (response, Some(slot)),
             Outcome::NotSent(outgoing) => {
-                let answer = pool.client.request(outgoing).await;
+                let response = pool.client.request(outgoing).await;
                 (
-                    answer.map_err(|error| failure(&error, is_https, connector.only_http2))?,
+                    response.map_err(|error| failure(&error, is_https, connector.only_http2))?,
                     None,
                 )
             }
         };
-        let (head, body) = answer.into_parts();
+        let (head, body) = response.into_parts();
         Ok(Response {
             status: head.status,
             headers: head.headers,
             body,
             trailers: None,
             slot,
-            sent,
+            sent_secrets: sent,
         })
     }
 
@@ -355,10 +356,11 @@ impl Transport {
     ) -> Arc<Pool> {
         let thread = THREAD.with(Arc::downgrade);
         let mut all = self.pools.lock().unwrap_or_else(PoisonError::into_inner);
-        let known =
-            (all.iter()).position(|one| one.thread.ptr_eq(&thread) && one.address == address);
+        let known = all
+            .iter()
+            .position(|pools| pools.thread.ptr_eq(&thread) && pools.address == address);
         let index = known.unwrap_or_else(|| {
-            all.retain(|one| one.thread.strong_count() > 0);
+            all.retain(|pools| pools.thread.strong_count() > 0);
             let pools = Default::default();
             all.push(ThreadPools {
                 thread,
@@ -374,7 +376,7 @@ impl Transport {
                 tls: tls.clone(),
                 ..connector.clone()
             };
-            connector.resolver.chosen = address;
+            connector.resolver.fixed_address = address;
             let multiplexer = (self.multiplexes && connector.offers_http2)
                 .then(|| Multiplexer::new(connector.clone()));
             connector.offers_http2 &= multiplexer.is_none();

@@ -22,7 +22,7 @@ use std::collections::BTreeSet;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::sync::{Arc, Mutex, PoisonError};
 
-/// The most invalid issuers that the log names.
+/// The maximum number of distinct warnings about invalid issuers that are logged.
 const WARNINGS_MAX: usize = 1000;
 
 static ALLOWS_INVALID_ISSUERS: AtomicBool = AtomicBool::new(false);
@@ -76,7 +76,7 @@ fn refused(refusal: Refusal) -> Error {
     CertificateError::Other(OtherError(Arc::new(refusal))).into()
 }
 
-/// Passes over `refusal` if `--tls.allow-invalid-issuers` covers it, and warns once of each cause.
+/// Ignores `refusal` if `--tls.allow-invalid-issuers` covers it, and warns once per cause.
 fn waive(mut refusal: Refusal, server: Option<&ServerName<'_>>) -> Result<(), Refusal> {
     static WARNED: Mutex<BTreeSet<String>> = Mutex::new(BTreeSet::new());
     if !refusal.is_waivable || !ALLOWS_INVALID_ISSUERS.load(Relaxed) {
@@ -108,7 +108,7 @@ fn verify_handshake(
     let algorithm = Algorithm::of(signed.scheme)
         .filter(|algorithm| !is_tls13 || algorithm.suits_tls13(key.kind))
         .ok_or(PeerMisbehaved::SignedHandshakeWithUnadvertisedSigScheme)?;
-    match key.signed(algorithm, message, signed.signature()) {
+    match key.verifies(algorithm, message, signed.signature()) {
         true => Ok(HandshakeSignatureValid::assertion()),
         false => Err(refused(Fault::HandshakeSignature.at(0))),
     }

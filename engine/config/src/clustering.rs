@@ -57,7 +57,8 @@ pub(super) fn read(fields: &Fields<'_>, is_local: bool) -> Clustering {
         names.dedup();
         names
     };
-    let (only, without) = (names("key_labels"), names("exclude_labels"));
+    let only = names("key_labels");
+    let without = names("exclude_labels");
     let labels = match (only.is_empty(), without.is_empty()) {
         (true, true) => KeyLabels::All,
         (false, true) => KeyLabels::Only(only),

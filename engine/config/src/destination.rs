@@ -1,25 +1,31 @@
-//! Decides which endpoint continues which, when a configuration changes or two nodes' differ.
+//! Decides which new remote-write endpoint continues which old one, when the configuration changes
+//! or when two nodes have different configurations.
 //!
-//! Cursors, samples that wait for another node, and adopted logs all follow this one decision.
+//! An endpoint's *identity* is the name under which the WAL stores its records and its cursor. The
+//! *successor* of an old endpoint is the new one that continues it, and so inherits its backlog. If
+//! an identity is reused for a different tenant or user, a *backlog number* is appended to it to
+//! keep their records apart.
+//!
+//! Cursors, samples that wait for another node, and adopted WALs all follow this one decision.
 
-use crate::endpoint_identity::{identity, stem};
+use crate::endpoint_identity::{base_identity, identity};
 use crate::settings_hash::content_hash;
-use crate::{Endpoint, routing};
+use crate::{EndpointConfig, routing};
 use ringscrape_model::http_client::{Auth, Source, is_secret_header};
-use ringscrape_model::routing::{split_backlog, with_backlog};
+use ringscrape_model::routing::{split_backlog_number, with_backlog_number};
 use serde::{Deserialize, Serialize};
 use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
 use url::Url;
 use xxhash_rust::xxh3::Xxh3;
 
-/// How many former identities are passed on. A log's cursors remember older ones themselves.
-const FORMER_MAX: usize = 32;
+/// How many former identities a successor inherits. A WAL's cursors remember older ones themselves.
+const FORMER_IDENTITIES_MAX: usize = 32;
 /// How many endpoints without a successor are remembered.
-const ENDED_MAX: usize = 256;
+const REMOVED_ENDPOINTS_MAX: usize = 256;
 
-/// What it takes to recognise an endpoint's successor. It is saved and sent to other nodes, so
-/// settings that may be secret are hashed.
+/// The properties of an endpoint by which its successor is recognised. They are saved and sent to
+/// other nodes, so settings that may be secret are hashed.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Destination {
@@ -27,48 +33,56 @@ pub struct Destination {
     former: Vec<String>,
     #[serde(skip)]
     former_names: Vec<String>,
-    /// It is no longer configured, but the log may still have its backlog.
+    /// Whether the endpoint is no longer configured. The WAL may still hold its backlog.
     is_ended: bool,
-    /// The `name` of its entry in `remote_write`.
+    /// The `name` of the endpoint's entry in `remote_write`.
     name: Option<String>,
     is_one_of_urls: bool,
     url: u64,
-    /// The parts of the URL and the headers by which receivers choose a tenant.
+    /// A hash of the URL parts and headers by which receivers choose a tenant.
     tenant: u64,
-    /// The same in any order: of the URL, and of the headers unless a label chooses the tenant.
-    /// `66294411` has only `tenant`.
+    /// Like `tenant`, but independent of order and in two hashes: one of the URL, and one of the
+    /// headers unless a label chooses the tenant. Data from commit `66294411` has only `tenant`.
     tenant_parts: Option<(u64, Option<u64>)>,
-    /// The user name or OAuth 2.0 client.
+    /// A hash of the user name or OAuth 2.0 client.
     user: Option<u64>,
-    /// All credentials and headers.
+    /// A hash of all credentials and headers.
     credentials: u64,
-    /// The settings that decide which series are sent.
+    /// A hash of the settings that decide which series are sent.
     content: u64,
 }
 
 impl Destination {
     /// Describes endpoints, in their order.
-    pub fn of_all(endpoints: &[Arc<Endpoint>]) -> Vec<Self> {
-        endpoints.iter().map(|one| Self::of(one)).collect()
+    pub fn of_all(endpoints: &[Arc<EndpointConfig>]) -> Vec<Self> {
+        endpoints
+            .iter()
+            .map(|endpoint| Self::of(endpoint))
+            .collect()
     }
 
     /// Describes an endpoint.
-    pub fn of(endpoint: &Endpoint) -> Self {
-        let (url, client) = (Url::parse(&endpoint.url).ok(), &endpoint.http_client);
+    pub fn of(endpoint: &EndpointConfig) -> Self {
+        let url = Url::parse(&endpoint.url).ok();
+        let client = &endpoint.http_client;
         let in_url = url.as_ref().map(|url| (url.username(), url.password()));
         let unnamed = identity(&endpoint.url, &endpoint.headers);
-        let is_named = stem(&endpoint.identity) != unnamed;
+        let is_named = base_identity(&endpoint.identity) != unnamed;
         let (tenant, tenant_parts) = tenant(endpoint, url.as_ref());
+        let (url_user, url_password) = in_url.unwrap_or_default();
         let mut former = endpoint.former_identities.clone();
-        // A name keeps the URL's query, which may hold a token, out of files and messages.
-        former.retain(|one| *one != unnamed || !one.contains('?'));
+        // For a named endpoint, drop the URL-based identity if it has a query, which may hold a
+        // token that must stay out of files and messages.
+        former.retain(|former_identity| {
+            *former_identity != unnamed || !former_identity.contains('?')
+        });
         Self {
             identity: endpoint.identity.clone(),
             former,
-            former_names: endpoint.settings().former_names.clone(),
+            former_names: endpoint.former_names.clone(),
             is_ended: false,
-            name: is_named.then(|| stem(routing::name(endpoint))),
-            is_one_of_urls: endpoint.routing().spread.is_some(),
+            name: is_named.then(|| base_identity(routing::name(endpoint))),
+            is_one_of_urls: endpoint.routing.spread.is_some(),
             url: hash([&*identity(&endpoint.url, &[])]),
             tenant,
             tenant_parts: Some(tenant_parts),
@@ -79,7 +93,7 @@ impl Destination {
                 Some(Auth::OAuth2(client)) => Some(hash([&*client.client_id])),
                 _ => in_url.and_then(|(user, _)| (!user.is_empty()).then(|| hash([user]))),
             },
-            credentials: credentials(endpoint, in_url.unwrap_or_default()),
+            credentials: credentials(endpoint, url_user, url_password),
             content: content_hash(endpoint),
         }
     }
@@ -89,7 +103,7 @@ impl Destination {
         &self.identity
     }
 
-    /// Its identity, and those of the endpoints that it continues.
+    /// The endpoint's identity, and those of the endpoints that it continues.
     pub fn identities(&self) -> impl Iterator<Item = &str> {
         [&self.identity]
             .into_iter()
@@ -97,43 +111,46 @@ impl Destination {
             .map(String::as_str)
     }
 
-    /// Whether `other` makes the same series of a log, for the same tenant and user.
-    pub fn is_sent_alike_by(&self, other: &Endpoint) -> bool {
+    /// Whether `other` would send the same series from a WAL, to the same tenant and as the same
+    /// user.
+    pub fn sends_same_series_as(&self, other: &EndpointConfig) -> bool {
         let other = Self::of(other);
         (self.tenant, self.user, self.content) == (other.tenant, other.user, other.content)
             && self.keeps_tenant_in(&other)
     }
 
-    /// Whether its successor `heir` has its tenant and user, or is said to continue it anyway.
+    /// Whether `successor` may send this endpoint's backlog: it has the same tenant and user, or
+    /// lists this endpoint in `former_names`.
     #[doc(hidden)]
-    pub fn may_be_sent_by(&self, heir: &Endpoint) -> bool {
-        let heir = Self::of(heir);
+    pub fn may_be_sent_by(&self, successor: &EndpointConfig) -> bool {
+        let successor = Self::of(successor);
         let goes_by_label = matches!(self.tenant_parts, Some((_, None)));
-        self.is_listed_by(&heir)
-            || self.keeps_tenant_in(&heir)
-                && (!goes_by_label || self.tenant == heir.tenant)
-                && (self.user.is_none() || self.user == heir.user)
+        self.is_listed_by(&successor)
+            || self.keeps_tenant_in(&successor)
+                && (!goes_by_label || self.tenant == successor.tenant)
+                && (self.user.is_none() || self.user == successor.user)
     }
 
-    /// Whether the endpoint belongs to stored configurations. These have different owners, so only
-    /// their former identities say which continues which, except within one configuration.
+    /// Whether the endpoint belongs to stored configurations. These have different owners, so
+    /// across configurations a successor is recognised only by its former identities.
     pub fn is_stored(&self) -> bool {
         Self::is_stored_identity(&self.identity)
     }
 
-    /// Like `is_stored`.
+    /// Whether `identity` is that of an endpoint of a stored configuration.
     pub fn is_stored_identity(identity: &str) -> bool {
         let is_hash = |word: &str| word.len() == 16 && u64::from_str_radix(word, 16).is_ok();
         let mut words = identity.split([' ', '+']);
         words.any(|word| word.strip_prefix('#').is_some_and(is_hash))
     }
 
-    /// Whether it may continue an endpoint with another identity, or be continued by one.
+    /// Whether the endpoint may continue one with another identity, or be continued by one.
     pub fn may_have_other_identity(&self) -> bool {
         !self.is_stored() || !self.former.is_empty()
     }
 
-    /// With `tenant.label`, each sample goes to its own target's tenant.
+    /// Whether `new` sends to the same tenant. Headers do not count if `new` has `tenant.label`,
+    /// because each sample then goes to its own target's tenant.
     fn keeps_tenant_in(&self, new: &Self) -> bool {
         match (self.tenant_parts, new.tenant_parts) {
             (Some(old), Some(new)) => old.0 == new.0 && (new.1.is_none() || old.1 == new.1),
@@ -142,47 +159,66 @@ impl Destination {
         }
     }
 
-    /// Whether the user says that `new` continues it. Its backlog's number may be left out only
-    /// while it is in force.
+    /// Whether `new` lists this endpoint in `former_names`. The listed name may omit the backlog
+    /// number only while this endpoint is still configured.
     fn is_listed_by(&self, new: &Self) -> bool {
-        let (configured, number) = split_backlog(&self.identity);
+        let (configured, number) = split_backlog_number(&self.identity);
         let is_name = |name: &String| *name == configured || Some(name) == self.name.as_ref();
-        (new.former_names.iter())
+        new.former_names
+            .iter()
             .any(|name| *name == self.identity || is_name(name) && (number == 1 || !self.is_ended))
     }
 
-    /// A token can choose the tenant, so without a user name only equal credentials show that two
-    /// endpoints have one owner.
+    /// Whether both endpoints have the same tenant and user. A token can choose the tenant, so
+    /// without a user name the credentials must be equal too.
     fn has_same_owner(&self, other: &Self) -> bool {
-        let kept = |one: &Self| (one.tenant, one.user, one.is_one_of_urls);
+        let kept = |destination: &Self| {
+            (
+                destination.tenant,
+                destination.user,
+                destination.is_one_of_urls,
+            )
+        };
         kept(self) == kept(other)
             && self.keeps_tenant_in(other)
             && (self.user.is_some() || self.credentials == other.credentials)
     }
 
-    fn differs_in_name(&self, other: &Self) -> bool {
+    fn differs_only_in_name(&self, other: &Self) -> bool {
         (self.url, self.credentials) == (other.url, other.credentials) && self.has_same_owner(other)
     }
 
-    fn differs_in_url(&self, other: &Self) -> bool {
+    fn differs_only_in_url(&self, other: &Self) -> bool {
         self.name == other.name && self.has_same_owner(other)
     }
 
     /// Like `successors`, for two versions of one stored configuration. Their endpoints are treated
-    /// as unnamed ones of a file, which keep their identity with new credentials and settings.
+    /// like the unnamed endpoints of a file, which keep their identity when their credentials or
+    /// settings change.
     pub fn successors_in_stored(before: &[Self], now: &[Self]) -> Vec<Option<usize>> {
-        let place = |one: &Self| (one.url, one.tenant, one.user);
-        let is_unique = |one: &Self| {
-            let count = |all: &[Self]| all.iter().filter(|it| place(it) == place(one)).count();
+        let place = |destination: &Self| (destination.url, destination.tenant, destination.user);
+        let is_unique = |destination: &Self| {
+            let count = |all: &[Self]| {
+                all.iter()
+                    .filter(|other_destination| place(other_destination) == place(destination))
+                    .count()
+            };
             count(before).max(count(now)) == 1
         };
-        let unnamed = |one: &Self| Self {
-            identity: match is_unique(one) {
-                true => format!("{:?}", place(one)),
-                false => format!("{:?} {}", place(one), hash([&*one.identity])),
+        let unnamed = |destination: &Self| Self {
+            identity: match is_unique(destination) {
+                true => format!("{:?}", place(destination)),
+                false => format!(
+                    "{:?} {}",
+                    place(destination),
+                    hash([&*destination.identity])
+                ),
             },
-            name: one.name.clone().filter(|_| one.is_one_of_urls),
-            ..one.clone()
+            name: destination
+                .name
+                .clone()
+                .filter(|_| destination.is_one_of_urls),
+            ..destination.clone()
         };
         let [before, now] = [before, now].map(|all| Vec::from_iter(all.iter().map(unnamed)));
         let mut found = Self::successors(&before, &now);
@@ -195,17 +231,22 @@ impl Destination {
         found
     }
 
-    /// Pairs endpoints that have the same name or URL, and the same tenant. Also says of each one
-    /// in `before` whether several have these, so that only their other settings tell them apart.
-    fn namesakes(before: &[Self], now: &[Self]) -> (Vec<Option<usize>>, Vec<bool>) {
+    /// Pairs endpoints that have the same name or URL, and the same tenant. Also returns, for each
+    /// endpoint in `before`, whether several endpoints share that name or URL and tenant, so that
+    /// only their other settings tell them apart.
+    fn match_by_name_or_url(before: &[Self], now: &[Self]) -> (Vec<Option<usize>>, Vec<bool>) {
         let mut by_stem = HashMap::<String, [Vec<usize>; 2]>::new();
         for (side, all) in [before, now].into_iter().enumerate() {
-            for (at, one) in all.iter().enumerate() {
-                by_stem.entry(stem(&one.identity)).or_default()[side].push(at);
+            for (at, destination) in all.iter().enumerate() {
+                by_stem
+                    .entry(base_identity(&destination.identity))
+                    .or_default()[side]
+                    .push(at);
             }
         }
-        let (mut found, mut is_shared) = (vec![None; before.len()], vec![false; before.len()]);
-        let likenesses: [fn(&Self, &Self) -> bool; 4] = [
+        let mut found = vec![None; before.len()];
+        let mut is_shared = vec![false; before.len()];
+        let similarity_tests: [fn(&Self, &Self) -> bool; 4] = [
             |a, b| (a.url, a.credentials, a.content) == (b.url, b.credentials, b.content),
             |a, b| (a.url, a.credentials) == (b.url, b.credentials),
             |a, b| (a.user, a.content) == (b.user, b.content) && (a.user.is_some() || !a.is_ended),
@@ -213,15 +254,21 @@ impl Destination {
         ];
         for [olds, mut news] in by_stem.into_values() {
             let alike = |old: &Self, among: &[usize], all: &[Self]| {
-                Vec::from_iter((among.iter().copied()).filter(|at| old.keeps_tenant_in(&all[*at])))
+                Vec::from_iter(
+                    among
+                        .iter()
+                        .copied()
+                        .filter(|at| old.keeps_tenant_in(&all[*at])),
+                )
             };
             for (at, old) in olds.iter().map(|at| (*at, &before[*at])) {
                 is_shared[at] =
                     alike(old, &olds, before).len() > 1 || alike(old, &news, now).len() > 1;
             }
-            for (step, is_alike) in likenesses.into_iter().enumerate() {
+            for (step, is_alike) in similarity_tests.into_iter().enumerate() {
                 for (at, old) in olds.iter().map(|at| (*at, &before[*at])) {
-                    let (mut gone, mut new) = (alike(old, &olds, before), alike(old, &news, now));
+                    let mut gone = alike(old, &olds, before);
+                    let mut new = alike(old, &news, now);
                     gone.retain(|at| found[*at].is_none() && is_alike(old, &before[*at]));
                     gone.retain(|at| old.is_ended || !before[*at].is_ended);
                     new.retain(|new| !is_shared[at] || is_alike(old, &now[*new]));
@@ -239,7 +286,7 @@ impl Destination {
     pub fn successors(before: &[Self], now: &[Self]) -> Vec<Option<usize>> {
         let present: HashMap<&str, usize> = now.iter().map(Self::identity).zip(0..).collect();
         let index_of = |identity: &String| present.get(identity.as_str()).copied();
-        let (mut found, is_shared) = Self::namesakes(before, now);
+        let (mut found, is_shared) = Self::match_by_name_or_url(before, now);
         let mut taken: HashSet<usize> = found.iter().flatten().copied().collect();
         for ((old, found), is_shared) in before.iter().zip(&mut found).zip(is_shared) {
             let lists = || {
@@ -251,7 +298,7 @@ impl Destination {
                 old.keeps_tenant_in(new)
                     && (!is_shared || old.has_same_owner(new) && old.content == new.content)
             };
-            let configured = split_backlog(&old.identity).0.into_owned();
+            let configured = split_backlog_number(&old.identity).0.into_owned();
             // A named endpoint has its URL as a former identity without the user saying so.
             let claims = |at: &usize| match old.name.is_none() && old.url == now[*at].url {
                 true => now[*at].name.is_some() && !taken.contains(at),
@@ -261,12 +308,12 @@ impl Destination {
                 !taken.contains(at) && (now[*at].name.is_some() || old.has_same_owner(&now[*at]))
             };
             let earlier = old.former.iter().filter_map(index_of).filter(is_free);
-            let mut heirs = (0..now.len()).filter(claims).chain(earlier);
-            *found = found.or_else(lists).or_else(|| heirs.find(fits));
+            let mut candidates = (0..now.len()).filter(claims).chain(earlier);
+            *found = found.or_else(lists).or_else(|| candidates.find(fits));
             taken.extend(*found);
         }
         // Several new URLs replace as many old ones in order.
-        let guesses = [Self::differs_in_name, Self::differs_in_url];
+        let guesses = [Self::differs_only_in_name, Self::differs_only_in_url];
         for (is_alike, count_max) in guesses.into_iter().zip([1, usize::MAX]) {
             for old in before
                 .iter()
@@ -276,21 +323,27 @@ impl Destination {
                     let fits = |at: &usize| is_alike(old, &all[*at]) && !all[*at].is_stored();
                     Vec::from_iter((0..all.len()).filter(fits))
                 };
-                let (mut gone, mut new) = (alike(before), alike(now));
+                let mut gone = alike(before);
+                let mut new = alike(now);
                 gone.retain(|at| found[*at].is_none() && !before[*at].is_ended);
                 new.retain(|at| !taken.contains(at));
                 if gone.len() == new.len() && gone.len() <= count_max {
                     taken.extend(&new);
-                    (gone.into_iter().zip(new)).for_each(|(gone, new)| found[gone] = Some(new));
+                    gone.into_iter()
+                        .zip(new)
+                        .for_each(|(gone, new)| found[gone] = Some(new));
                 }
             }
         }
-        // The series of a removed URL go to the rest of its entry, so one of those gets its
-        // backlog.
+        // The series of a removed URL go to the other `urls` of its entry, so one of those URLs
+        // inherits its backlog.
         for (at, old) in before.iter().enumerate() {
             if found[at].is_none() && old.is_one_of_urls && !old.is_ended {
                 let fits = |at: &usize| old.keeps_tenant_in(&now[*at]);
-                let siblings = (before.iter().zip(&found)).filter(|(one, _)| one.name == old.name);
+                let siblings = before
+                    .iter()
+                    .zip(&found)
+                    .filter(|(destination, _)| destination.name == old.name);
                 let sibling = siblings.filter_map(|(_, found)| *found).filter(fits).min();
                 found[at] = sibling.or_else(|| {
                     (0..now.len())
@@ -302,91 +355,116 @@ impl Destination {
         found
     }
 
-    /// Records name their endpoints, so one must not run under an identity that someone else's
-    /// records have. Returns the number for each entry's backlog, which its `urls` share.
+    /// Returns the backlog number of each endpoint in `now`; the `urls` of one entry share a
+    /// number. WAL records name their endpoints, so an endpoint must not use an identity that is in
+    /// the records of another tenant or user.
     fn backlog_numbers(before: &[Self], now: &[Self], found: &[Option<usize>]) -> Vec<u32> {
         let used = before.iter().flat_map(Self::identities);
-        let unused = used.fold(2, |next, it| {
-            split_backlog(it).1.saturating_add(1).max(next)
+        let unused = used.fold(2, |next, used_identity| {
+            split_backlog_number(used_identity)
+                .1
+                .saturating_add(1)
+                .max(next)
         });
         let number = |(at, new): (usize, &Self)| {
-            let is_its =
-                |identity: &str| split_backlog(identity).0 == split_backlog(&new.identity).0;
+            let is_own_identity = |identity: &str| {
+                split_backlog_number(identity).0 == split_backlog_number(&new.identity).0
+            };
             let mut is_used = false;
             for (old, found) in before.iter().zip(found) {
                 let is_other =
                     old.url == new.url && (old.name == new.name || !old.has_same_owner(new));
-                if *found == Some(at) && is_its(&old.identity) {
-                    return split_backlog(&old.identity).1;
+                if *found == Some(at) && is_own_identity(&old.identity) {
+                    return split_backlog_number(&old.identity).1;
                 } else if *found != Some(at)
-                    && (is_other || !old.keeps_tenant_in(new) || is_its(&old.identity))
+                    && (is_other || !old.keeps_tenant_in(new) || is_own_identity(&old.identity))
                 {
-                    is_used |= old.identities().any(is_its);
+                    is_used |= old.identities().any(is_own_identity);
                 }
             }
             if is_used { unused } else { 1 }
         };
         let mut numbers = Vec::from_iter(now.iter().enumerate().map(number));
-        for (at, new) in now.iter().enumerate().filter(|(_, it)| it.is_one_of_urls) {
+        for (at, new) in now
+            .iter()
+            .enumerate()
+            .filter(|(_, destination)| destination.is_one_of_urls)
+        {
             let entry = now
                 .iter()
                 .zip(&numbers)
-                .filter(|(it, _)| it.name == new.name);
+                .filter(|(destination, _)| destination.name == new.name);
             numbers[at] = entry.fold(1, |max, (_, number)| max.max(*number));
         }
         numbers
     }
 
-    /// Like `pass_on`, but returns what the next change needs as `before`.
-    pub fn remember(before: &[Self], now: &mut [Arc<Endpoint>]) -> Vec<Self> {
-        let ended = Self::pass_on(before, now);
+    /// Like `assign_identities`, but returns the list to pass as `before` at the next change, which
+    /// includes the endpoints without a successor.
+    pub fn assign_and_remember(before: &[Self], now: &mut [Arc<EndpointConfig>]) -> Vec<Self> {
+        let ended = Self::assign_identities(before, now);
         let ended = before.iter().filter(|old| ended.contains(&old.identity()));
-        let ended = ended.take(ENDED_MAX).map(|old| Self {
+        let ended = ended.take(REMOVED_ENDPOINTS_MAX).map(|old| Self {
             is_ended: true,
             ..old.clone()
         });
         Self::of_all(now).into_iter().chain(ended).collect()
     }
 
-    /// Whether it is no longer configured.
+    /// Whether the endpoint is no longer configured.
     pub fn is_ended(&self) -> bool {
         self.is_ended
     }
 
-    /// Gives each endpoint of `now` its identity in the log that `before` have written, and the
-    /// identities of those that it continues. Returns the identities that none continues.
-    pub fn pass_on<'a>(before: &'a [Self], now: &mut [Arc<Endpoint>]) -> Vec<&'a str> {
-        let (described, mut ended) = (Self::of_all(now), Vec::new());
+    /// Gives each endpoint of `now` its identity in the WAL that was written for `before`, and the
+    /// identities of the endpoints that it continues. Returns the identities that have no
+    /// successor.
+    pub fn assign_identities<'a>(
+        before: &'a [Self],
+        now: &mut [Arc<EndpointConfig>],
+    ) -> Vec<&'a str> {
+        let described = Self::of_all(now);
+        let mut ended = Vec::new();
         let found = Self::successors(before, &described);
         for (new, number) in now
             .iter_mut()
             .zip(Self::backlog_numbers(before, &described, &found))
         {
-            let name = with_backlog(&split_backlog(routing::name(new)).0, number);
+            let name = with_backlog_number(&split_backlog_number(routing::name(new)).0, number);
             if name != routing::name(new) {
                 *new = Arc::new(routing::rename(new, &name));
             }
         }
-        let present: HashSet<String> = now.iter().map(|one| one.identity.clone()).collect();
+        let present: HashSet<String> = now
+            .iter()
+            .map(|endpoint| endpoint.identity.clone())
+            .collect();
         for (old, successor) in before.iter().zip(&found) {
-            let Some(heir) = successor.map(|at| &mut now[at]) else {
+            let Some(successor) = successor.map(|at| &mut now[at]) else {
                 ended.push(old.identity());
                 continue;
             };
             for former in [&old.identity]
                 .into_iter()
-                .chain(old.former.iter().take(FORMER_MAX))
+                .chain(old.former.iter().take(FORMER_IDENTITIES_MAX))
             {
-                if !present.contains(former.as_str()) && !heir.former_identities.contains(former) {
-                    Arc::make_mut(heir).former_identities.push(former.clone());
+                if !present.contains(former.as_str())
+                    && !successor.former_identities.contains(former)
+                {
+                    Arc::make_mut(successor)
+                        .former_identities
+                        .push(former.clone());
                 }
             }
         }
-        // A log gives a cursor to the first endpoint that has it as a former identity.
+        // A WAL gives a cursor to the first endpoint that lists it as a former identity, so remove
+        // that identity from all endpoints but the successor.
         for (old, successor) in before.iter().zip(found) {
             for (at, new) in now.iter_mut().enumerate() {
                 if successor != Some(at) && new.former_identities.contains(&old.identity) {
-                    (Arc::make_mut(new).former_identities).retain(|one| *one != old.identity);
+                    Arc::make_mut(new)
+                        .former_identities
+                        .retain(|former_identity| *former_identity != old.identity);
                 }
             }
         }
@@ -394,7 +472,8 @@ impl Destination {
     }
 }
 
-/// The result is saved and compared between nodes, so it must never change.
+/// Hashes a list of texts. The result is saved and compared between nodes, so the algorithm must
+/// never change.
 fn hash<'a>(texts: impl IntoIterator<Item = &'a str>) -> u64 {
     let mut hasher = Xxh3::new();
     for text in texts {
@@ -411,9 +490,9 @@ fn text(source: &Source) -> &str {
     }
 }
 
-fn credentials(endpoint: &Endpoint, (user, password): (&str, Option<&str>)) -> u64 {
+fn credentials(endpoint: &EndpointConfig, user: &str, password: Option<&str>) -> u64 {
     let client = &endpoint.http_client;
-    // This covers the other ways to authenticate, and the client's remaining keys with them.
+    // The digest covers the other ways to authenticate, along with the client's remaining settings.
     let digest = client.digest.unwrap_or_default().to_string();
     let auth = match &client.auth {
         _ if client.tls.identity.is_some() => ["", &digest],
@@ -429,21 +508,23 @@ fn credentials(endpoint: &Endpoint, (user, password): (&str, Option<&str>)) -> u
     let more = client
         .headers
         .iter()
-        .map(|one| [&*one.name, text(&one.value)]);
+        .map(|header| [&*header.name, text(&header.value)]);
     let all = [[user, password.unwrap_or_default()], auth].into_iter();
     hash(all.chain(headers).chain(more).flatten())
 }
 
-fn tenant(endpoint: &Endpoint, url: Option<&Url>) -> (u64, (u64, Option<u64>)) {
+fn tenant(endpoint: &EndpointConfig, url: Option<&Url>) -> (u64, (u64, Option<u64>)) {
     let chooses = |name: &str| {
-        let (name, words) = (
-            name.to_ascii_lowercase(),
-            ["tenant", "org", "account", "project"],
-        );
+        let name = name.to_ascii_lowercase();
+        let words = ["tenant", "org", "account", "project"];
         (name == "db" || words.iter().any(|word| name.contains(word))) && !is_secret_header(&name)
     };
     let headers = endpoint.headers.iter().filter(|(name, _)| chooses(name));
-    let more = (endpoint.http_client.headers.iter()).filter(|one| chooses(&one.name));
+    let more = endpoint
+        .http_client
+        .headers
+        .iter()
+        .filter(|header| chooses(&header.name));
     let query = url.into_iter().flat_map(Url::query_pairs);
     // VictoriaMetrics and Amazon have the tenant in the path, and the former's default is 0.
     let path = url.and_then(Url::path_segments).into_iter().flatten();
@@ -451,7 +532,8 @@ fn tenant(endpoint: &Endpoint, url: Option<&Url>) -> (u64, (u64, Option<u64>)) {
     let query = Vec::from_iter(query.filter(|(name, _)| chooses(name)));
     let mut texts = vec![path.nth(1).unwrap_or("0")];
     let headers = headers.map(|(name, value)| (&**name, &**value));
-    let headers = Vec::from_iter(headers.chain(more.map(|one| (&*one.name, text(&one.value)))));
+    let headers =
+        Vec::from_iter(headers.chain(more.map(|header| (&*header.name, text(&header.value)))));
     // Observatorium's path is `/api/metrics/v1/TENANT/api/v1/receive`.
     let rest = url.and_then(|url| url.path().split_once("/api/metrics/v1/")?.1.split_once('/'));
     let in_path = hash([texts[0], rest.unwrap_or_default().0]);
@@ -465,11 +547,11 @@ fn tenant(endpoint: &Endpoint, url: Option<&Url>) -> (u64, (u64, Option<u64>)) {
     let in_headers = Some(headers.iter().copied().fold(0, add));
     let parts = (
         in_url,
-        in_headers.filter(|_| endpoint.routing().tenants.is_none()),
+        in_headers.filter(|_| endpoint.routing.tenants.is_none()),
     );
     texts.extend(headers.iter().map(|(_, value)| value));
     texts.extend(query.iter().flat_map(|(name, value)| [&**name, value]));
-    if let Some(tenants) = &endpoint.routing().tenants {
+    if let Some(tenants) = &endpoint.routing.tenants {
         texts.extend([
             &*tenants.label,
             tenants.default.as_deref().unwrap_or_default(),
@@ -484,14 +566,14 @@ mod tests {
     use crate::Config;
     use std::path::Path;
 
-    fn endpoints(list: &str) -> Vec<Arc<Endpoint>> {
+    fn endpoints(list: &str) -> Vec<Arc<EndpointConfig>> {
         let text = format!("remote_write: [{{{list}}}]");
         let config = Config::parse(Path::new("/r.yml"), &text, &|_| None).unwrap();
-        config.remote_write
+        config.endpoints()
     }
 
     /// The endpoints before and after `N` in their settings has changed.
-    fn changed(list: &str) -> [Vec<Arc<Endpoint>>; 2] {
+    fn changed(list: &str) -> [Vec<Arc<EndpointConfig>>; 2] {
         ["1", "2"].map(|word| endpoints(&list.replace('N', word)))
     }
 
@@ -534,7 +616,7 @@ mod tests {
     fn a_stated_successor_is_recognised_from_both_sides() {
         let new = "url: 'http://b/', name: b, former_names: [a]";
         let [a, b] =
-            ["url: 'http://a/', name: a", new].map(|it| Destination::of_all(&endpoints(it)));
+            ["url: 'http://a/', name: a", new].map(|yaml| Destination::of_all(&endpoints(yaml)));
         assert_eq!(Destination::successors(&a, &b), [Some(0)]);
         assert_eq!(Destination::successors(&b, &a), [Some(0)]);
     }
@@ -556,7 +638,7 @@ mod tests {
             ("url: 'http://d/'", [None; 3]),
             ("name: m, urls: ['http://d/']", [None; 3]),
         ] {
-            let [before, all] = [before, now].map(|it| Destination::of_all(&endpoints(it)));
+            let [before, all] = [before, now].map(|yaml| Destination::of_all(&endpoints(yaml)));
             assert_eq!(Destination::successors(&before, &all), expected, "{now}");
         }
     }
@@ -568,7 +650,7 @@ mod tests {
             "url: 'http://b:p@r/'",
             "url: 'http://u:hush@r/?key=hush', name: c",
         ];
-        let [a, b, c] = lists.map(|it| Destination::of_all(&endpoints(it)));
+        let [a, b, c] = lists.map(|list| Destination::of_all(&endpoints(list)));
         assert_eq!(Destination::successors(&a, &b), [None]);
         assert!(!serde_json::to_string(&c).unwrap().contains("hush"));
     }
@@ -589,24 +671,28 @@ mod tests {
         ] {
             let [before, now] = changed(&format!("url: 'http://r/', name: n, {settings}"));
             let before = Destination::of(&before[0]);
-            assert_eq!(before.is_sent_alike_by(&now[0]), is_alike, "{settings}");
+            assert_eq!(before.sends_same_series_as(&now[0]), is_alike, "{settings}");
         }
     }
 
     /// Applies configurations one after another, with the saved form between them. Returns for each
     /// endpoint of the last the earlier ones whose records it reads, as configuration and index.
     fn inherited(lists: &[&str]) -> Vec<Vec<(usize, usize)>> {
-        let (mut known, mut written, mut now) = (Vec::new(), Vec::new(), Vec::new());
+        let mut known = Vec::new();
+        let mut written = Vec::new();
+        let mut now = Vec::new();
         for (step, list) in lists.iter().enumerate() {
-            let with_place =
-                |(at, one): (usize, &Arc<Endpoint>)| ((step - 1, at), one.identity.clone());
+            let with_place = |(at, endpoint): (usize, &Arc<EndpointConfig>)| {
+                ((step - 1, at), endpoint.identity.clone())
+            };
             written.extend(now.iter().enumerate().map(with_place));
             now = endpoints(list);
-            let saved = serde_json::to_string(&Destination::remember(&known, &mut now)).unwrap();
+            let saved =
+                serde_json::to_string(&Destination::assign_and_remember(&known, &mut now)).unwrap();
             assert!(!saved.contains("hush"), "{saved}");
             known = serde_json::from_str(&saved).unwrap();
             let mut again = endpoints(list);
-            Destination::pass_on(&known, &mut again);
+            Destination::assign_identities(&known, &mut again);
             assert!(
                 now.iter()
                     .zip(&again)
@@ -614,9 +700,16 @@ mod tests {
                 "{list}"
             );
         }
-        let read_by = |one: &Arc<Endpoint>| {
-            let is_its = |it: &String| *it == one.identity || one.former_identities.contains(it);
-            Vec::from_iter(written.iter().filter(|it| is_its(&it.1)).map(|it| it.0))
+        let read_by = |endpoint: &Arc<EndpointConfig>| {
+            let is_own_identity = |name: &String| {
+                *name == endpoint.identity || endpoint.former_identities.contains(name)
+            };
+            Vec::from_iter(
+                written
+                    .iter()
+                    .filter(|record| is_own_identity(&record.1))
+                    .map(|record| record.0),
+            )
         };
         now.iter().map(read_by).collect()
     }
@@ -638,7 +731,9 @@ mod tests {
             let forms = ["url: '@'", "name: n, url: '@'", "name: n, urls: ['@']"];
             let entry = |form: &str, id| (form.replace('@', url) + keys).replace('%', id);
             for (old, new) in forms.iter().flat_map(|old| forms.map(|new| (old, new))) {
-                let (a, b, c) = (entry(old, "1"), entry(new, "2"), entry(old, "3"));
+                let a = entry(old, "1");
+                let b = entry(new, "2");
+                let c = entry(old, "3");
                 for lists in [
                     &[&*a, &b][..],
                     &[&a, &b, &c],
@@ -650,7 +745,7 @@ mod tests {
                 let told = format!("{b}, former_names: ['{}']", endpoints(&a)[0].identity);
                 assert_eq!(inherited(&[&a, &told]), [[(0, 0)]], "{told}");
                 assert_eq!(inherited(&[&a, &b, &told]), [[(0, 0), (1, 0)]], "{told}");
-                let [a, b] = [a, b].map(|it| Destination::of_all(&endpoints(&it)));
+                let [a, b] = [a, b].map(|yaml| Destination::of_all(&endpoints(&yaml)));
                 assert_eq!(Destination::successors_in_stored(&a, &b), [None]);
             }
         }
@@ -674,17 +769,20 @@ mod tests {
         let mut of_66294411 = Destination::of_all(&a);
         of_66294411
             .iter_mut()
-            .for_each(|one| one.tenant_parts = None);
-        assert!(Destination::pass_on(&of_66294411, &mut a.clone()).is_empty());
-        assert_eq!(Destination::pass_on(&of_66294411, &mut b).len(), 2);
+            .for_each(|destination| destination.tenant_parts = None);
+        assert!(Destination::assign_identities(&of_66294411, &mut a.clone()).is_empty());
         assert_eq!(
-            b[0].routing().spread.as_ref().unwrap().members[1],
+            Destination::assign_identities(&of_66294411, &mut b).len(),
+            2
+        );
+        assert_eq!(
+            b[0].routing.spread.as_ref().unwrap().members[1],
             b[1].identity
         );
         let fresh = Destination::of_all(&adopter);
-        Destination::pass_on(&Destination::of_all(&b), &mut adopter);
+        Destination::assign_identities(&Destination::of_all(&b), &mut adopter);
         assert_eq!(adopter[1].identity, "n [backlog 2] http://b/");
-        Destination::pass_on(&fresh, &mut b);
+        Destination::assign_identities(&fresh, &mut b);
         assert_eq!(b[1].identity, "n http://b/");
     }
 

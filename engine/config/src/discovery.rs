@@ -1,6 +1,6 @@
 //! Parses a job's `file_sd_configs` and `http_sd_configs`.
 
-use super::http_client::{self, Reader};
+use super::http_client::{self, ClientReader};
 use super::section::{Fields, Section, key};
 use super::yaml::Value;
 use super::{FileSdConfig, HttpSdConfig};
@@ -25,7 +25,7 @@ pub(crate) const HTTP_SD: Section = Section::new(
         key("refresh_interval", "duration", "1m").doc("How often the URL is polled."),
     ],
 )
-.sharing(http_client::SHARED);
+.sharing(http_client::SHARED_SECTIONS);
 
 /// Prometheus' service discovery mechanisms other than files and HTTP. Any that has no registered
 /// provider is rejected as unsupported.
@@ -100,7 +100,7 @@ fn is_file_pattern(path: &str) -> bool {
     known && !stem.is_empty()
 }
 
-pub(crate) fn http_sd_configs(job: &Fields<'_>, clients: Reader<'_>) -> Vec<HttpSdConfig> {
+pub(crate) fn http_sd_configs(job: &Fields<'_>, clients: ClientReader<'_>) -> Vec<HttpSdConfig> {
     let nodes = job.list("http_sd_configs").unwrap_or_default();
     let configs = nodes.iter().map(|node| {
         let fields = Fields::new(node, &HTTP_SD, job.problems);

@@ -1,4 +1,5 @@
-//! One configuration file while it is read: its tree with variables replaced, and its problems.
+//! Holds one configuration file while it is read: its YAML tree with variables replaced, and the
+//! problems found.
 
 use super::error::{ConfigError, Problem};
 use super::section::Problems;
@@ -52,7 +53,9 @@ impl<'a> Document<'a> {
 
     /// Fails if a problem was found.
     pub(crate) fn finish(self) -> Result<(), ConfigError> {
-        let (path, text, variables) = (self.path, self.text, self.variables);
+        let path = self.path;
+        let text = self.text;
+        let variables = self.variables;
         let finished = self.problems.finish();
         finished.map_err(|problems| refusal(path, text, variables.explain(problems)))
     }
@@ -60,7 +63,8 @@ impl<'a> Document<'a> {
     /// Like `finish`, but ignores the problems of values that came from variables.
     pub(crate) fn finish_without_variables(self) -> Result<(), ConfigError> {
         let mut problems = self.problems.finish().err().unwrap_or_default();
-        // No value of a variable helps where a list or a mapping is needed.
+        // Keep the problems where a list or a mapping is needed, because no value of a variable
+        // could fix them.
         let is_of_shape = |problem: &Problem| problem.message.contains(" must be a ");
         problems.retain(|problem| is_of_shape(problem) || !self.variables.is_replaced(problem.at));
         match problems.is_empty() {

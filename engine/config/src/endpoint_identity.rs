@@ -1,7 +1,7 @@
-//! Makes the identity under which an unnamed endpoint's position in the log is stored.
+//! Builds the identity under which an unnamed endpoint's position in the WAL is stored.
 
 use ringscrape_model::http_client::without_user;
-use ringscrape_model::routing::split_backlog;
+use ringscrape_model::routing::split_backlog_number;
 
 /// The header that tells a receiver's tenants apart (Mimir, Cortex, Loki).
 pub(crate) const TENANT_HEADER: &str = "X-Scope-OrgID";
@@ -20,10 +20,13 @@ pub fn identity(url: &str, headers: &[(String, String)]) -> String {
     identity
 }
 
-/// Returns what unnamed endpoints with one URL have in common: the identity without its numbers.
-pub(crate) fn stem(identity: &str) -> String {
-    let configured = split_backlog(identity).0;
-    let parts = (configured.strip_suffix(')')).and_then(|rest| rest.rsplit_once(" ("));
+/// Returns the identity without the numbers that were appended to make it unique. All unnamed
+/// endpoints with the same URL have the same result.
+pub(crate) fn base_identity(identity: &str) -> String {
+    let configured = split_backlog_number(identity).0;
+    let parts = configured
+        .strip_suffix(')')
+        .and_then(|rest| rest.rsplit_once(" ("));
     let parts = parts.filter(|(url, nth)| url.contains("://") && nth.parse::<u32>().is_ok());
     parts.map_or(&*configured, |(url, _)| url).to_owned()
 }

@@ -49,7 +49,8 @@ impl Features {
     /// Chooses the defaults with which series are those of Prometheus 2.
     #[must_use]
     pub fn as_prometheus_2(mut self, adds_port: bool) -> Self {
-        (self.is_prometheus_2, self.instance_default_port) = (true, adds_port);
+        self.is_prometheus_2 = true;
+        self.instance_default_port = adds_port;
         self
     }
 }

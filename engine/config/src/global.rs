@@ -58,7 +58,7 @@ pub(crate) const GLOBAL: Section = Section::new(
              by environment variables, `$$` by `$`.",
         ),
         PROTOCOLS,
-        FALLBACK,
+        FALLBACK_PROTOCOL,
         LIMIT_BODY,
         LIMIT_SAMPLES,
         series_limits::LIMIT,
@@ -69,20 +69,20 @@ pub(crate) const GLOBAL: Section = Section::new(
         LIMIT_VALUES,
         KEEP_DROPPED,
         EXTRA_METRICS,
-        job_options::METRICS,
+        job_options::VMAGENT_SCRAPE_METRICS,
         naming::VALIDATION,
         naming::ESCAPING,
         FAILURE_LOG,
-        NATIVE,
+        NATIVE_HISTOGRAMS,
         ALWAYS_CLASSIC,
         CONVERT_CLASSIC,
-        job_options::BOUNDS,
-        job_options::PARSING,
-        job_options::TARGETS,
-        job_options::PORT,
-        job_options::RESERVED,
-        job_options::CONFLICTS,
-        job_options::NO_MARKERS,
+        job_options::BOUNDS_AS_EXPOSED,
+        job_options::LENIENT_PARSING,
+        job_options::LENIENT_TARGETS,
+        job_options::INSTANCE_DEFAULT_PORT,
+        job_options::DROP_RESERVED_LABELS,
+        job_options::RENAME_CONFLICTS,
+        job_options::NO_STALE_MARKERS,
         job_options::NO_KEEPALIVE,
         key("query_log_file", "path", "none").doc("No effect: queries are not answered here."),
         key("rule_query_offset", "duration", "0").doc("No effect: there are no rules to evaluate."),
@@ -96,16 +96,17 @@ pub(crate) const PROTOCOLS: Key = key("scrape_protocols", "list", PROTOCOLS_DEFA
     "Formats offered, best first. If no list is given, `scrape_native_histograms` puts \
      `PrometheusProto` first.",
 );
-pub(crate) const FALLBACK: Key = key(
+pub(crate) const FALLBACK_PROTOCOL: Key = key(
     "fallback_scrape_protocol",
     "one of the formats",
     "none: such a scrape fails",
 )
 .doc("How to read a response whose Content-Type is missing or unknown.");
-pub(crate) const NATIVE: Key = key("scrape_native_histograms", "true or false", "false").doc(
-    "Whether native histograms are read from `PrometheusProto`, in place of their classic \
+pub(crate) const NATIVE_HISTOGRAMS: Key = key("scrape_native_histograms", "true or false", "false")
+    .doc(
+        "Whether native histograms are read from `PrometheusProto`, in place of their classic \
      buckets. For one target: label `__scrape_native_histograms__`.",
-);
+    );
 pub(crate) const ALWAYS_CLASSIC: Key =
     key("always_scrape_classic_histograms", "true or false", "false").doc(
         "Whether native or converted histograms also keep their classic series. For one target: \
@@ -149,7 +150,8 @@ const INTERVAL_MS_DEFAULT: u64 = 60_000;
 /// `scrape_timeout`, default 10s.
 const TIMEOUT_MS_DEFAULT: u64 = 10_000;
 
-/// The size limit of `external_labels`, where each label counts 16 bytes more.
+/// The size limit of `external_labels`. Each label counts 16 bytes in addition to its name and
+/// value.
 const EXTERNAL_BYTES_MAX: usize = 6 << 10;
 
 const PROTOCOL_NAMES: [(ScrapeProtocol, &str); 5] = [
@@ -167,7 +169,8 @@ pub struct Global {
     pub(crate) is_stored: bool,
     /// `--config.expand-env`.
     pub(crate) expands_env: bool,
-    /// The files that a job's HTTP client may name despite `is_stored`, each after its key.
+    /// The files that a job's HTTP client may use despite `is_stored`, as pairs of a key and a
+    /// path.
     pub(crate) allowed_files: Vec<(String, String)>,
     /// `scrape_interval`.
     pub scrape_interval_ms: u64,
@@ -185,22 +188,24 @@ pub struct Global {
     pub(crate) out_of_order_window_ms: u64,
     pub(crate) start_timestamps: StartTimestamps,
     pub(crate) limits: Limits,
-    pub(crate) series_limits: series_limits::Values,
+    pub(crate) series_limits: series_limits::LimitValues,
     pub(crate) extra_scrape_metrics: bool,
     pub(crate) job_options: JobOptions,
-    /// Whether one of the jobs' endpoints takes OTLP, or needs types as exact as for that.
+    /// Whether any of the jobs' endpoints uses OTLP, or needs metric types to be as exact as OTLP
+    /// does.
     pub(crate) sends_otlp: bool,
-    /// Whether one needs the types in parts of scrapes, as after aggregation or in its rules.
+    /// Whether any endpoint needs metric types in each block of a scrape, as it does after
+    /// aggregation or in its relabelling rules.
     pub(crate) types_each_block: bool,
-    /// Whether one of them has `resource`.
-    pub(crate) logs_attributes: bool,
-    /// What [`crate::Config`] has no field for.
-    pub(crate) of_file: Arc<OfFile>,
+    /// Whether any endpoint has the key `resource`.
+    pub(crate) stores_attributes: bool,
+    /// Results of reading the file for which [`crate::Config`] has no field.
+    pub(crate) file_extras: Arc<FileExtras>,
 }
 
-/// More results of reading a configuration file.
+/// Results of reading a configuration file that cannot be added to the released `Config`.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub(crate) struct OfFile {
+pub(crate) struct FileExtras {
     pub(crate) notes: Vec<String>,
     pub(crate) ring: Option<crate::ring::RingSettings>,
 }
@@ -259,12 +264,14 @@ pub(crate) fn read(
         expanded_bytes.set(expanded_bytes.get() + value.len());
         Some(value)
     };
-    let mut series_limits = series_limits::Values::default().overridden_by(fields);
+    let mut series_limits = series_limits::LimitValues::default().overridden_by(fields);
     series_limits.per_config = super::service::series_budget(file);
     let mut options = JobOptions::NONE.clone();
     options.series.bounds_as_exposed = features.is_prometheus_2;
     options.instance_default_port = features.instance_default_port;
-    let text_format = (features.is_prometheus_2).then_some(ScrapeProtocol::PrometheusText0_0_4);
+    let text_format = features
+        .is_prometheus_2
+        .then_some(ScrapeProtocol::PrometheusText0_0_4);
     let native = fields.flag("scrape_native_histograms");
     Global {
         is_stored: false,
@@ -288,15 +295,16 @@ pub(crate) fn read(
         extra_scrape_metrics: extra.unwrap_or(features.extra_scrape_metrics),
         sends_otlp: false,
         types_each_block: false,
-        logs_attributes: false,
-        of_file: Arc::default(),
+        stores_attributes: false,
+        file_extras: Arc::default(),
     }
 }
 
 /// Reads `external_labels`, applying `change` to each value.
 pub(crate) fn external_labels(fields: &Fields<'_>, change: impl Fn(&str) -> String) -> Labels {
     let labels = fields.labels("external_labels", change);
-    // Count as relabelling does, so that these labels never use up the limit of a series.
+    // Count the size as relabelling does, so that these labels alone never exhaust the size limit
+    // of a series.
     if labels.byte_len() + 14 * labels.len() > EXTERNAL_BYTES_MAX {
         let message = format!(
             "`external_labels` have more than {EXTERNAL_BYTES_MAX} bytes, and each series gets a \
@@ -355,7 +363,7 @@ pub(crate) fn protocols(fields: &Fields<'_>) -> Option<Vec<ScrapeProtocol>> {
 
 /// `fallback_scrape_protocol`, if given.
 pub(crate) fn fallback_protocol(fields: &Fields<'_>) -> Option<ScrapeProtocol> {
-    let key = FALLBACK.name;
+    let key = FALLBACK_PROTOCOL.name;
     let refuse = |cause| fields.refuse(key, format!("`{key}`: {cause}"));
     protocol(fields.non_empty(key)?).map_err(refuse).ok()
 }

@@ -6,7 +6,7 @@
 use super::error::Problem;
 use super::global::{self, Global};
 use super::http_client::is_client_key;
-use super::job_room::divide_room;
+use super::job_capacity::divide_capacity;
 use super::section::{Fields, Problems, Section, key, parse_yaml};
 use super::yaml::{Entry, Node, Value};
 use super::{Endpoint, ScrapeConfig, remote_write, scrape, sd};
@@ -29,7 +29,7 @@ const SECRET_BYTES_MAX: usize = 16 << 20;
 
 /// The keys in whose values `${secret:NAME}` is expanded. Messages never quote these values, except
 /// for a proxy's host.
-const TAKING_SECRETS: &[&str] = &[
+const KEYS_WITH_SECRETS: &[&str] = &[
     "access_key",
     "authorization_header",
     "bearer_token",
@@ -125,7 +125,7 @@ pub fn read(
     };
     insert_secrets(&mut root, &secrets, &problems);
     refuse_files(&mut root, &problems);
-    refuse_excess(&mut root, &problems);
+    check_restrictions(&mut root, &problems);
     let fields = Fields::new(&root, &INSTANCE, &problems);
     fields.text("name");
     if fields.flag("host_filter") == Some(true) {
@@ -161,7 +161,7 @@ pub fn read(
     let read = || {
         let endpoints = remote_write::read(&fields, &global, Path::new(""));
         if !endpoints.is_empty() {
-            crate::otlp::note(&endpoints, &mut global);
+            crate::otlp::record_needs(&endpoints, &mut global);
         }
         let jobs = scrape::read(&fields, &global, Path::new(""), &[]);
         (jobs, endpoints)
@@ -169,10 +169,12 @@ pub fn read(
     let (mut scrape_configs, endpoints) = with_regex_total_max(STORED_REGEX_BYTES_MAX, || {
         with_regex_bytes_max(REGEX_BYTES_MAX, read)
     });
-    divide_room(&mut scrape_configs);
+    divide_capacity(&mut scrape_configs);
     let config = InstanceConfig {
         scrape_configs,
-        remote_write: fields.list("remote_write").map(|_| endpoints),
+        remote_write: fields
+            .list("remote_write")
+            .map(|_| Endpoint::of_all(&endpoints)),
         external_labels,
         has_one_owner: by.unwrap_or(false),
     };
@@ -204,7 +206,7 @@ pub fn name_config_budget(job: &mut ScrapeConfig, name: &str) {
         job.rules = Arc::new(
             (*job.rules)
                 .clone()
-                .with_settings(|own| own.series_limits = limits),
+                .with_settings(|settings| settings.series_limits = limits),
         );
     }
 }
@@ -261,7 +263,7 @@ fn insert_secrets(root: &mut Node, secrets: &Secrets<'_>, problems: &Problems) {
 }
 
 fn insert_below(key: &str, node: &mut Node, secrets: &Secrets<'_>, problems: &Problems) {
-    let takes_secrets = TAKING_SECRETS.contains(&key) || sd::is_secret_key(key);
+    let takes_secrets = KEYS_WITH_SECRETS.contains(&key) || sd::is_secret_key(key);
     match &mut node.value {
         Value::Text(text) if takes_secrets => match with_secrets(text, secrets) {
             Ok(full) => *text = full,
@@ -324,7 +326,7 @@ fn with_secrets(text: &str, secrets: &Secrets<'_>) -> Result<String, String> {
 
 /// Refuses `start_at` and `former_names` in endpoints, which could make an endpoint send other
 /// configurations' samples. Also refuses more than `RULES_MAX` relabelling rules.
-fn refuse_excess(root: &mut Node, problems: &Problems) {
+fn check_restrictions(root: &mut Node, problems: &Problems) {
     for endpoint in items_of(root, "remote_write") {
         for key in ["start_at", "former_names"] {
             if let Some(node) = value_of(endpoint, key) {
@@ -340,7 +342,7 @@ fn refuse_excess(root: &mut Node, problems: &Problems) {
         ("remote_write", "write_relabel_configs"),
     ] {
         for item in items_of(root, list) {
-            rules += items_of(item, key).iter().map(weight).sum::<usize>();
+            rules += items_of(item, key).iter().map(rule_cost).sum::<usize>();
             if rules > RULES_MAX {
                 let message = format!("at most {RULES_MAX} relabelling rules are allowed in total");
                 problems.add(item.at, message);
@@ -353,8 +355,8 @@ fn refuse_excess(root: &mut Node, problems: &Problems) {
     }
 }
 
-/// As how many rules one counts: each `=~` and `!~` of its `if` costs as much as a rule.
-fn weight(rule: &Node) -> usize {
+/// How many rules this rule counts as: each `=~` and `!~` in its `if` costs as much as a rule.
+fn rule_cost(rule: &Node) -> usize {
     let expressions = |node: &Node| match &node.value {
         Value::Text(text) => text.matches("=~").count() + text.matches("!~").count(),
         _ => 0,

@@ -78,13 +78,14 @@ impl Config {
 
     fn add_jobs(&mut self, path: &Path, text: &str, features: Features) -> Result<(), ConfigError> {
         let document = Document::parse(path, text, features, &variables::of_process)?;
-        let (root, problems) = (&document.root, &document.problems);
+        let root = &document.root;
+        let problems = &document.problems;
         let fields = Fields::new(root, &JOB_FILE, problems);
         let folder = path.parent().unwrap_or(Path::new(""));
         let jobs = scrape::read(&fields, &self.defaults, folder, &self.scrape_configs);
         self.not_done
             .extend(file_checks::ignored_settings(path, root, features));
-        let of_file = Arc::make_mut(&mut self.defaults.of_file);
+        let of_file = Arc::make_mut(&mut self.defaults.file_extras);
         of_file.notes.extend(document.notes());
         document.finish()?;
         self.scrape_configs.extend(jobs);

@@ -1,7 +1,7 @@
 //! Generates a JSON Schema (draft 7) from the key tables.
 //!
-//! It refuses unknown keys, missing keys and values of the wrong form, and nothing that the reader
-//! takes: a value may be null, quoted or a variable. The rules between keys are left to
+//! The schema rejects unknown keys, missing keys and values of the wrong form, but nothing that the
+//! parser accepts: a value may be null, quoted or a variable. Constraints between keys are left to
 //! `check config`.
 
 use crate::http_client::{self, keys};
@@ -15,18 +15,18 @@ use serde_json::{Map, Value, json};
 /// The kinds of file that have a schema.
 #[derive(Debug, Clone, Copy)]
 pub enum FileKind {
-    /// That of `--config.file`, in either layout.
+    /// The file of `--config.file`, in the layout of Prometheus or of Grafana Agent.
     Main,
     /// One of `scrape_config_files`.
     Jobs,
     /// A stored configuration.
     Stored,
-    /// That of `--web.config.file`.
+    /// The file of `--web.config.file`.
     Web,
 }
 
 /// The sections that the reference page leaves out, because they have no effect.
-const UNLISTED: [&Section; 7] = [
+const UNLISTED_SECTIONS: [&Section; 7] = [
     &storage::STORAGE,
     &storage::RETENTION,
     &storage::CHUNK_ENCODING,
@@ -39,7 +39,7 @@ const FLAG: &str = "true or false";
 const FLAG_WORDS: [&str; 8] = ["true", "false", "yes", "no", "y", "n", "on", "off"];
 const DURATION: &str = r"0|(\d+y)?(\d+w)?(\d+d)?(\d+h)?(\d+m)?(\d+s)?(\d+ms)?";
 /// Aggregation also takes a fraction with one unit.
-const FRACTION: &str = r"|\+?\d*\.[-+\deE]*[smh]";
+const FRACTIONAL_DURATION: &str = r"|\+?\d*\.[-+\deE]*[smh]";
 const SIZE: &str = r"0|([\d.]+([KMGTPE]i?)?B)+";
 const COUNT: &str = r"[+_]*(0[xXoObB][\da-fA-F_]+|\d[-+\d_.eE]*)";
 const URL: &str = r"\s*[hH][tT][tT][pP][sS]?:[\s\S]+|";
@@ -49,7 +49,12 @@ pub fn json_schema(kind: FileKind) -> Value {
     let mut all = Definitions::default();
     let root = match kind {
         FileKind::Main => {
-            let is_own = |key: &&Key| global::FILE.keys.iter().all(|one| one.name != key.name);
+            let is_own = |key: &&Key| {
+                global::FILE
+                    .keys
+                    .iter()
+                    .all(|other_key| other_key.name != key.name)
+            };
             let own = agent_file::AGENT_FILE.keys.iter().filter(is_own);
             let has_own = Value::from_iter(own.map(|key| json!({"required": [key.name]})));
             json!({
@@ -70,7 +75,8 @@ pub fn json_schema(kind: FileKind) -> Value {
     })
 }
 
-/// The section that a key's mapping, or each item of its list, has: the one whose path ends in it.
+/// The section that describes a key's mapping, or each item of its list. It is the section whose
+/// path ends in the key's name.
 fn section_under(key: &Key) -> Option<&'static Section> {
     let name = match (key.name, key.kind) {
         (_, "list of rules") => return Some(&relabel::RULE),
@@ -79,8 +85,11 @@ fn section_under(key: &Key) -> Option<&'static Section> {
         (name, "mapping" | "list" | "list of aggregation rules") => name,
         _ => return None,
     };
-    let mut all = SECTIONS.iter().map(|(section, _)| *section).chain(UNLISTED);
-    all.find(|one| one.path.trim_end_matches("[]").rsplit('.').next() == Some(name))
+    let mut all = SECTIONS
+        .iter()
+        .map(|(section, _)| *section)
+        .chain(UNLISTED_SECTIONS);
+    all.find(|section| section.path.trim_end_matches("[]").rsplit('.').next() == Some(name))
 }
 
 fn definition_name(path: &str) -> String {
@@ -116,7 +125,8 @@ impl Definitions {
                 global.insert("remote_write".to_owned(), list(endpoint));
                 keys["global"] = object(global);
             } else if section.path == http_client::cloud::SIGV4.path {
-                let switch = described(of_kind(FLAG), "Only in Grafana Agent's layout.", "");
+                let switch =
+                    with_description(type_schema(FLAG), "Only in Grafana Agent's layout.", "");
                 keys.insert("enabled".to_owned(), switch);
             }
             let mut schema = object(keys);
@@ -130,7 +140,7 @@ impl Definitions {
                 // The scraping service needs its keys only while it is enabled.
                 require(&mut schema, required.map(|key| key.name));
             }
-            // The reader only warns of unknown keys there.
+            // In `lifecycler`, the parser only warns about unknown keys.
             schema["additionalProperties"] = section.path.contains("lifecycler").into();
             schema
         })
@@ -157,17 +167,17 @@ impl Definitions {
             Some(inner) if key.kind == "mapping" => json!({"allOf": [inner]}),
             Some(value) => mapping(value),
             None if key.name == sd::MONITORS => self.discovery(key.name),
-            None => of_key(key, path),
+            None => key_schema(key, path),
         };
-        described(schema, key.effect, key.default)
+        with_description(schema, key.effect, key.default)
     }
 
     fn discovery(&mut self, name: &str) -> Value {
         let Some(kind) = sd::find(name) else {
-            return of_kind("mapping");
+            return type_schema("mapping");
         };
         let keys = match kind.http {
-            Http::All => self.shared(http_client::SHARED),
+            Http::All => self.shared(http_client::SHARED_SECTIONS),
             Http::Tls => Map::from_iter([("tls_config".to_owned(), self.section(&keys::TLS))]),
             Http::None => Map::new(),
         };
@@ -175,19 +185,19 @@ impl Definitions {
     }
 }
 
-/// A mapping with these keys of a discovery, beside those in `all`.
+/// The schema of a mapping with the given keys of a discovery kind, in addition to those in `all`.
 fn discovery_object(keys: &[sd::Key], mut all: Map<String, Value>) -> Value {
     all.extend(keys.iter().map(|key| {
         let schema = match key.holds {
             Type::Text | Type::Secret | Type::File => scalar(),
-            Type::Url => of_kind("URL"),
-            Type::Flag => of_kind(FLAG),
-            Type::Count | Type::Port => of_kind("count"),
-            Type::Duration => of_kind("duration"),
+            Type::Url => type_schema("URL"),
+            Type::Flag => type_schema(FLAG),
+            Type::Count | Type::Port => type_schema("count"),
+            Type::Duration => type_schema("duration"),
             Type::Choice(words) => choice(words, regex_of),
             Type::ChoiceAnyCase(words) => choice(words, in_any_case),
-            Type::Texts => of_kind("list of texts"),
-            Type::TextMap => of_kind("mapping of texts"),
+            Type::Texts => type_schema("list of texts"),
+            Type::TextMap => type_schema("mapping of texts"),
             Type::Map(keys) => discovery_object(keys, Map::new()),
             Type::List(keys @ [sd::Key { name: "path", .. }, ..]) => {
                 list(json!({"anyOf": [{"type": "string"}, discovery_object(keys, Map::new())]}))
@@ -196,7 +206,7 @@ fn discovery_object(keys: &[sd::Key], mut all: Map<String, Value>) -> Value {
         };
         (
             key.name.to_owned(),
-            described(schema, key.effect, key.default),
+            with_description(schema, key.effect, key.default),
         )
     }));
     let mut schema = object(all);
@@ -213,15 +223,15 @@ fn require<'a>(schema: &mut Value, names: impl Iterator<Item = &'a str>) {
 }
 
 /// The schema of a key in the section `path`. The reference page abridges some types.
-fn of_key(key: &Key, path: &str) -> Value {
+fn key_schema(key: &Key, path: &str) -> Value {
     let format = || matching("PrometheusProto|(PrometheusText|OpenMetricsText)[.0-9]+|");
     let is_of_agent = ["scraping_service", "server", "metrics"]
         .iter()
-        .any(|it| path.starts_with(it));
+        .any(|prefix| path.starts_with(prefix));
     match key.name {
-        // The reader does not look at these values.
+        // The parser ignores these values.
         _ if is_of_agent && key.effect.starts_with("No effect") => json!({}),
-        // It reads this one only if there is a job.
+        // The parser reads this key only if there is a job.
         "http_disable_keepalives" => scalar(),
         "action" => {
             let mut names = Action::ALL.map(|(_, name)| name).to_vec();
@@ -233,14 +243,14 @@ fn of_key(key: &Key, path: &str) -> Value {
         "scrape_protocols" => list(format()),
         "proxy_url" => scalar(),
         _ if path.contains("aggregation") && key.kind.starts_with("duration") => {
-            with_unit(&format!("{DURATION}{FRACTION}"))
+            with_unit(&format!("{DURATION}{FRACTIONAL_DURATION}"))
         }
-        _ => of_kind(key.kind),
+        _ => type_schema(key.kind),
     }
 }
 
 /// The schema for a type as the reference page names it.
-fn of_kind(kind: &str) -> Value {
+fn type_schema(kind: &str) -> Value {
     match kind.split(',').next().unwrap_or(kind) {
         _ if kind.contains(", or list of") => json!({"anyOf": [scalar(), list(scalar())]}),
         "list" => list(true.into()),
@@ -282,17 +292,18 @@ fn or_text(own: &str, pattern: &str) -> Value {
     schema
 }
 
-/// Only 0 needs no unit.
+/// The schema of a value with a unit. Only 0 needs no unit.
 fn with_unit(pattern: &str) -> Value {
     let mut schema = or_text("integer", pattern);
-    (schema["minimum"], schema["maximum"]) = (0.into(), 0.into());
+    schema["minimum"] = 0.into();
+    schema["maximum"] = 0.into();
     schema
 }
 
 /// One of `words`, which editors offer. An empty text often stands for the default.
 fn choice(words: &[&str], pattern_of: fn(&str) -> String) -> Value {
     let mut schema = matching(&String::from_iter(
-        words.iter().map(|it| pattern_of(it) + "|"),
+        words.iter().map(|word| pattern_of(word) + "|"),
     ));
     schema["examples"] = words.into();
     schema
@@ -302,7 +313,7 @@ fn regex_of(word: &str) -> String {
     word.replace('.', r"\.")
 }
 
-/// The patterns of a schema have no flag to ignore case.
+/// A pattern that matches `word` in any case. JSON Schema patterns have no flag for that.
 fn in_any_case(word: &str) -> String {
     let both = |c: char| format!("[{}{}]", c.to_lowercase(), c.to_uppercase());
     word.chars().map(both).collect()
@@ -320,7 +331,7 @@ fn object(keys: Map<String, Value>) -> Value {
     json!({"type": ["object", "null"], "properties": keys, "additionalProperties": false})
 }
 
-fn described(mut schema: Value, effect: &str, default: &str) -> Value {
+fn with_description(mut schema: Value, effect: &str, default: &str) -> Value {
     schema["description"] = match default {
         "" | "none" => effect.into(),
         sd::REQUIRED => format!("{effect} Required.").into(),
@@ -336,10 +347,22 @@ mod tests {
     #[test]
     fn every_section_of_the_reference_is_in_a_schema() {
         let schemas = [FileKind::Main, FileKind::Stored, FileKind::Web].map(json_schema);
-        let has = |name: String| (schemas.iter()).any(|one| one["definitions"][&name].is_object());
-        let mut missing = Vec::from_iter(SECTIONS.iter().map(|one| one.0).chain(UNLISTED));
-        missing.retain(|one| !has(definition_name(one.path)));
-        missing.retain(|one| !has(format!("shared.{}", one.keys[0].name)));
-        assert_eq!(Vec::from_iter(missing.iter().map(|one| one.path)), [""; 0]);
+        let has = |name: String| {
+            schemas
+                .iter()
+                .any(|schema| schema["definitions"][&name].is_object())
+        };
+        let mut missing = Vec::from_iter(
+            SECTIONS
+                .iter()
+                .map(|section| section.0)
+                .chain(UNLISTED_SECTIONS),
+        );
+        missing.retain(|section| !has(definition_name(section.path)));
+        missing.retain(|section| !has(format!("shared.{}", section.keys[0].name)));
+        assert_eq!(
+            Vec::from_iter(missing.iter().map(|section| section.path)),
+            [""; 0]
+        );
     }
 }

@@ -8,6 +8,7 @@
 
 mod agent_file;
 mod clustering;
+mod compat;
 mod destination;
 mod discovery;
 mod document;
@@ -20,9 +21,9 @@ mod global;
 mod group_labels;
 mod http_client;
 mod instance;
+mod job_capacity;
 mod job_files;
 mod job_options;
-mod job_room;
 mod json_schema;
 mod kvstore;
 pub mod model;
@@ -56,6 +57,7 @@ mod web;
 pub mod web_settings;
 pub mod yaml;
 
+pub use compat::endpoint_hash;
 pub use error::{ConfigError, Problem};
 pub use features::Features;
 pub use global::Global;
@@ -63,7 +65,7 @@ pub use instance::{InstanceConfig, read as read_instance};
 pub use job_files::matching as files_matching;
 pub use model::*;
 pub use reference::reference;
-pub use settings_hash::{endpoint_hash, settings_hash};
+pub use settings_hash::settings_hash;
 pub use units::{format_duration, parse_duration_ms, parse_size_bytes};
 #[doc(hidden)]
 pub use web::read_with_skipped as read_web_with_skipped;
@@ -76,13 +78,13 @@ pub use {
     group_labels::{GroupLabels, TooManyCopies},
     instance::name_config_budget,
     instance::read_monitor,
-    job_room::divide_room,
+    job_capacity::divide_capacity,
     json_schema::{FileKind, json_schema},
     other_formats::is_alloy_file,
     reference::key_paths,
     ring::RingSettings,
     rule_list::read_rules,
-    settings_hash::{series_hash, targets_hash},
+    settings_hash::{hash_endpoint, series_hash, targets_hash},
     shaping::read_aggregation_rule,
     variables::{has_references, of_process as environment_variable, parse_with_references},
 };
@@ -177,30 +179,37 @@ impl Config {
         variable: &dyn Fn(&str) -> Option<String>,
         host: &dyn Fn() -> Option<String>,
     ) -> Self {
-        let (path, problems) = (document.path, &document.problems);
+        let path = document.path;
+        let problems = &document.problems;
         let translated = is_agent_file(&document.root).then(|| {
             let host = host().unwrap_or_else(|| "localhost".to_owned());
             agent_file::translate(&document.root, &host, problems)
         });
-        let root = translated.as_ref().map_or(&document.root, |one| &one.root);
+        let root = translated
+            .as_ref()
+            .map_or(&document.root, |translated| &translated.root);
         let file = Fields::new(root, &global::FILE, problems);
         let folder = path.parent().unwrap_or(Path::new(""));
         let mut global = global::read(&file, folder, variable, features);
-        let mut not_done = server::not_done(&file, global.naming.validation);
+        let mut not_done = server::ignored_features(&file, global.naming.validation);
         not_done.extend(file_checks::ignored_settings(path, root, features));
-        not_done.extend(translated.iter().flat_map(|one| one.not_done.clone()));
+        not_done.extend(
+            translated
+                .iter()
+                .flat_map(|translated| translated.not_done.clone()),
+        );
         let scraping_service = service::read(&file, folder);
         let mut notes = document.notes();
         let service = scraping_service.as_deref();
         let ring = service.and_then(|service| ring::read(&file, service, folder, &mut notes));
         let remote_write = remote_write::read(&file, &global, folder);
-        otlp::note(&remote_write, &mut global);
+        otlp::record_needs(&remote_write, &mut global);
         let scrape_configs = scrape::read(&file, &global, folder, &[]);
         notes.extend(problems.notes.take());
-        global.of_file = Arc::new(global::OfFile { notes, ring });
+        global.file_extras = Arc::new(global::FileExtras { notes, ring });
         Self {
             scrape_configs,
-            remote_write,
+            remote_write: Endpoint::of_all(&remote_write),
             external_labels: global.external_labels.clone(),
             scraping_service,
             kubernetes_monitors: scrape::monitors(&file, &global, folder),
@@ -245,18 +254,20 @@ impl Config {
         document.finish_without_variables()
     }
 
-    /// Remarks on the files that are no reason to refuse them, even with `--config.strict`.
+    /// Notes about the files that are no reason to reject them, even with `--config.strict`.
     pub fn notes(&self) -> &[String] {
-        &self.defaults.of_file.notes
+        &self.defaults.file_extras.notes
     }
 
     /// Whether a variable without a default was replaced although it is not set.
     pub fn has_unset_variables(&self) -> bool {
-        (self.notes().iter()).any(|note| note.contains(variables::UNSET))
+        self.notes()
+            .iter()
+            .any(|note| note.contains(variables::UNSET_NOTE))
     }
 
     /// `scraping_service.lifecycler`, if nodes can find each other through it.
     pub fn ring(&self) -> Option<&RingSettings> {
-        self.defaults.of_file.ring.as_ref()
+        self.defaults.file_extras.ring.as_ref()
     }
 }

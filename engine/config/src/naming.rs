@@ -34,7 +34,8 @@ impl Naming {
     pub(crate) fn overridden_by(self, fields: &Fields<'_>) -> Self {
         use Escaping::*;
         let validations = [(Validation::Utf8, "utf8"), (Validation::Legacy, "legacy")];
-        let escapings = [AllowUtf8, Underscores, Dots, Values].map(|one| (one, one.name()));
+        let escapings =
+            [AllowUtf8, Underscores, Dots, Values].map(|escaping| (escaping, escaping.name()));
         let validation = fields.choice_or_empty(VALIDATION.name, &validations);
         let escaping = fields.choice_or_empty(ESCAPING.name, &escapings);
         Self {

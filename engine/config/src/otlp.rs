@@ -6,7 +6,7 @@ use percent_encoding::percent_decode_str;
 use ringscrape_model::labels::Labels;
 use ringscrape_model::names::Validation;
 use ringscrape_model::otlp::{Conversion, Encoding, Otlp, Resource, Transport, reads_family};
-use ringscrape_model::settings::Endpoint;
+use ringscrape_model::settings::EndpointConfig;
 use std::ops::RangeInclusive;
 use std::sync::Arc;
 
@@ -17,7 +17,7 @@ pub(crate) const PROTOCOL_KEY: Key = key(
 )
 .doc("What the receiver takes; see [otlp.md](otlp.md).");
 
-pub(crate) const BYTES_KEY: Key = key(BYTES, "size", "1MiB (not in Prometheus)")
+pub(crate) const BYTES_KEY: Key = key(BYTES_KEY_NAME, "size", "1MiB (not in Prometheus)")
     .doc("Only for OTLP: the size of a request before compression, from 1KiB to 64MiB.");
 
 pub(crate) const RESOURCE: Section = Section::new("resource", RESOURCE_KEYS);
@@ -34,15 +34,15 @@ const RESOURCE_KEYS: &[Key] = &[
     )
     .doc("Keeps series with [their own timestamps](otlp.md#timestamps) from being refused."),
 ];
-/// Where Prometheus, Cortex and Thanos take OTLP.
-const PATH_OF_STORES: &str = "/api/v1/otlp";
+/// The path at which Prometheus, Cortex and Thanos accept OTLP.
+const STORE_OTLP_PATH: &str = "/api/v1/otlp";
 
 const STRATEGIES: [(bool, &str); 2] = [
     (true, "UnderscoreEscapingWithSuffixes"),
     (false, "UnderscoreEscapingWithoutSuffixes"),
 ];
 
-const BYTES: &str = "max_bytes_per_send";
+const BYTES_KEY_NAME: &str = "max_bytes_per_send";
 const BYTES_DEFAULT: u64 = 1 << 20;
 const BYTES_ALLOWED: RangeInclusive<u64> = 1 << 10..=64 << 20;
 
@@ -61,11 +61,11 @@ const ENCODINGS: [(Encoding, &str); 4] = [
 
 /// Reads an entry and its `queue_config`. Returns `None` for remote write.
 pub(crate) fn read(entry: &Fields<'_>, queue: &Fields<'_>) -> Option<Otlp> {
-    let bytes = queue.size_bytes(BYTES);
+    let bytes = queue.size_bytes(BYTES_KEY_NAME);
     let Some(transport) = entry.choice("protocol", &PROTOCOLS).flatten() else {
         if bytes.is_some() {
             let advice = "is only for OTLP: set `protocol`, or use `max_samples_per_send`";
-            queue.refuse(BYTES, format!("`{BYTES}` {advice}"));
+            queue.refuse(BYTES_KEY_NAME, format!("`{BYTES_KEY_NAME}` {advice}"));
         }
         for key in ["resource", "start_time_metrics", "plaintext"] {
             if entry.node(key).is_some() {
@@ -75,7 +75,10 @@ pub(crate) fn read(entry: &Fields<'_>, queue: &Fields<'_>) -> Option<Otlp> {
         return None;
     };
     if bytes.is_some_and(|bytes| !BYTES_ALLOWED.contains(&bytes)) {
-        queue.refuse(BYTES, format!("`{BYTES}` must be from 1KiB to 64MiB"));
+        queue.refuse(
+            BYTES_KEY_NAME,
+            format!("`{BYTES_KEY_NAME}` must be from 1KiB to 64MiB"),
+        );
     }
     if entry.non_empty("protobuf_message").is_some() {
         let message = "`protobuf_message` is only for remote write: remove it or `protocol`";
@@ -83,16 +86,20 @@ pub(crate) fn read(entry: &Fields<'_>, queue: &Fields<'_>) -> Option<Otlp> {
     }
     Some(Otlp {
         transport,
-        encoding: (entry.choice("compression", &ENCODINGS)).unwrap_or(Encoding::Gzip),
+        encoding: entry
+            .choice("compression", &ENCODINGS)
+            .unwrap_or(Encoding::Gzip),
         bytes_per_send_max: bytes.unwrap_or(BYTES_DEFAULT) as usize,
         spreads_targets: transport == Transport::Grpc
             && entry.flag("round_robin_dns") != Some(false),
     })
 }
 
-/// With `plaintext`, reads `url` as the collector reads an endpoint of gRPC.
+/// Reads the endpoint's `url`. With `plaintext`, it is read the way the OpenTelemetry Collector
+/// reads a gRPC endpoint.
 pub(crate) fn url(entry: &Fields<'_>) -> Option<String> {
-    let (is_plain, given) = (entry.flag("plaintext")?, entry.non_empty("url")?);
+    let is_plain = entry.flag("plaintext")?;
+    let given = entry.non_empty("url")?;
     let url = match given.split_once("://").unwrap_or(("http", given)) {
         ("http" | "dns", rest) if is_plain => format!("http://{rest}"),
         ("http" | "dns", rest) => format!("https://{rest}"),
@@ -113,7 +120,7 @@ fn resource(entry: &Fields<'_>, is_stored: bool) -> Resource {
     let fields = &entry.subsection("resource", &RESOURCE);
     let mut urls = entry.texts("urls").unwrap_or_default();
     urls.extend(entry.text("url").map(str::to_owned));
-    let is_store = urls.iter().any(|url| url.contains(PATH_OF_STORES));
+    let is_store = urls.iter().any(|url| url.contains(STORE_OTLP_PATH));
     if is_stored && fields.node("relabel_configs").is_some() {
         let message = "a resource's rules are allowed only in the node's configuration file";
         fields.refuse("relabel_configs", message);
@@ -123,7 +130,11 @@ fn resource(entry: &Fields<'_>, is_stored: bool) -> Resource {
     let decoded = |text: &str| percent_decode_str(text.trim()).decode_utf8_lossy().into();
     let list = fields.text("attribute_list").unwrap_or_default();
     for pair in list.split_terminator(',') {
-        match pair.trim().split_once('=').filter(|it| !it.0.is_empty()) {
+        match pair
+            .trim()
+            .split_once('=')
+            .filter(|(name, _)| !name.is_empty())
+        {
             Some((name, value)) => pairs.push((decoded(name), decoded(value))),
             None => fields.refuse("attribute_list", "write `attribute_list` as `a=1,b=2`"),
         }
@@ -136,21 +147,25 @@ fn resource(entry: &Fields<'_>, is_stored: bool) -> Resource {
     }
 }
 
-/// Notes what the jobs that feed these endpoints must know of them.
-pub(crate) fn note(endpoints: &[Arc<Endpoint>], global: &mut Global) {
-    let mut own = endpoints.iter().filter(|one| one.otlp().is_some());
-    let mut conversions = endpoints.iter().map(|one| &one.settings().conversion);
-    let reads_types = conversions.clone().any(|one| one.adds_suffixes.is_some())
-        || (endpoints.iter()).any(|one| reads_family(&one.write_relabel_configs));
+/// Records in `global` what the jobs must provide for these endpoints, such as exact metric types.
+pub(crate) fn record_needs(endpoints: &[Arc<EndpointConfig>], global: &mut Global) {
+    let mut own = endpoints.iter().filter(|endpoint| endpoint.otlp.is_some());
+    let mut conversions = endpoints.iter().map(|endpoint| &endpoint.conversion);
+    let reads_types = conversions
+        .clone()
+        .any(|conversion| conversion.adds_suffixes.is_some())
+        || endpoints
+            .iter()
+            .any(|endpoint| reads_family(&endpoint.write_relabel_configs));
     global.sends_otlp = reads_types || own.clone().next().is_some();
-    global.types_each_block = reads_types || own.any(|one| one.shaping().is_some());
-    global.logs_attributes = conversions.any(|one| one.resource.is_some());
+    global.types_each_block = reads_types || own.any(|endpoint| endpoint.shaping.is_some());
+    global.stores_attributes = conversions.any(|conversion| conversion.resource.is_some());
 }
 
 #[cfg(test)]
 mod tests {
     use crate::settings_hash::content_hash;
-    use crate::{Config, endpoint_hash, read_instance};
+    use crate::{Config, hash_endpoint, read_instance};
     use std::collections::{BTreeMap, BTreeSet};
     use std::path::Path;
 
@@ -171,14 +186,14 @@ mod tests {
             "protocol: otlp/grpc, compression: zstd",
             "protocol: otlp/grpc, queue_config: {max_bytes_per_send: 2MiB}",
         ];
-        let all = all.map(|keys| parse(keys).unwrap().remote_write.remove(0));
+        let all = all.map(|keys| parse(keys).unwrap().endpoints().remove(0));
         assert_eq!(all[0], all[1]);
         assert_eq!(
-            BTreeSet::from_iter(all.iter().map(|one| endpoint_hash(one))).len(),
+            BTreeSet::from_iter(all.iter().map(|endpoint| hash_endpoint(endpoint))).len(),
             7
         );
         assert_eq!(
-            BTreeSet::from_iter(all.iter().map(|one| content_hash(one))).len(),
+            BTreeSet::from_iter(all.iter().map(|endpoint| content_hash(endpoint))).len(),
             1
         );
     }
@@ -243,7 +258,7 @@ mod tests {
             let keys = format!("{place}, protocol: otlp/http, resource: {{{keys}}}");
             let text = format!("remote_write: [{{{keys}}}]");
             let file = Config::parse(Path::new("/r.yml"), &text, &|_| None).unwrap();
-            let resource = file.remote_write[0].settings().conversion.resource.clone();
+            let resource = file.endpoints()[0].conversion.resource.clone();
             assert_eq!(resource.unwrap().separates_timestamped, expected, "{keys}");
         }
     }

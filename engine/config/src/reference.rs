@@ -77,8 +77,8 @@ pub(crate) const SECTIONS: &[(&Section, &str)] = &[
     (&keys::TLS, "`tls_config`"),
     (&cloud::SIGV4, "`remote_write[].sigv4`"),
     (&cloud::AZUREAD, "`remote_write[].azuread`"),
-    (&cloud::MANAGED, "`azuread.managed_identity`"),
-    (&cloud::WORKLOAD, "`azuread.workload_identity`"),
+    (&cloud::MANAGED_IDENTITY, "`azuread.managed_identity`"),
+    (&cloud::WORKLOAD_IDENTITY, "`azuread.workload_identity`"),
     (&cloud::OAUTH, "`azuread.oauth`"),
     (&cloud::CERTIFICATE, "`azuread.certificate`"),
     (&cloud::SDK, "`azuread.sdk`"),
@@ -117,7 +117,10 @@ pub fn reference() -> String {
         let _ = write!(page, "\n## {title}\n\n");
         page.push_str("| Key | Type, unit | Default | Effect |\n| --- | --- | --- | --- |\n");
         for key in section.keys {
-            let (name, kind, default, effect) = (key.name, key.kind, key.default, key.effect);
+            let name = key.name;
+            let kind = key.kind;
+            let default = key.default;
+            let effect = key.effect;
             let _ = writeln!(page, "| `{name}` | {kind} | {default} | {effect} |");
         }
         let refused = section.unsupported.join("`, `");

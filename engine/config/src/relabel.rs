@@ -65,7 +65,7 @@ fn rule(node: &Node, problems: &Problems) -> (RuleConfig, Extension) {
     let default = RuleConfig::default();
     let extra = fields.text("action").and_then(ExtraAction::parse);
     let action = fields.text("action").map(|name| {
-        let known = Action::parse(name).or(extra.map(ExtraAction::nearest));
+        let known = Action::parse(name).or(extra.map(ExtraAction::closest_prometheus_action));
         known.unwrap_or_else(|| {
             let names = Action::ALL.iter().map(|(_, name)| *name);
             let allowed = one_of(names.chain(ExtraAction::ALL.iter().map(|(_, name)| *name)));

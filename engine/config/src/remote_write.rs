@@ -1,17 +1,19 @@
-//! Parses `remote_write` into endpoints, each with the identity under which its position in the
-//! write-ahead log is stored.
+//! Parses `remote_write` into endpoints, each with the identity under which its position in the WAL
+//! is stored.
 
-use super::destination::Destination;
 use super::global::Global;
 use super::http_client::headers::{RESERVED_HEADERS, name_problem};
-use super::http_client::{self, Reader};
+use super::http_client::{self, ClientReader};
 use super::section::{Fields, Section, key};
 use super::yaml::At;
 use super::{
-    CompressionChoice, Endpoint, ProtobufMessage, QueueConfig, StartAt, otlp, relabel, routing,
+    CompressionChoice, EndpointConfig, ProtobufMessage, QueueConfig, StartAt, otlp, relabel,
+    routing,
 };
 use std::path::Path;
 use std::sync::Arc;
+
+pub use crate::compat::succeed;
 
 pub use super::endpoint_identity::identity;
 
@@ -98,7 +100,7 @@ pub(crate) const REMOTE_WRITE: Section = Section::new(
         key("metadata_config", "mapping", "none").doc("Whether HELP, TYPE and UNIT are sent."),
     ],
 )
-.sharing(http_client::SHARED);
+.sharing(http_client::SHARED_SECTIONS);
 
 pub(crate) const QUEUE: Section = Section::new(
     "queue_config",
@@ -167,8 +169,8 @@ const COMPRESSIONS: [(CompressionChoice, &str); 3] = [
 ];
 
 /// Reads all endpoints, merging identical entries.
-pub(crate) fn read(file: &Fields<'_>, global: &Global, folder: &Path) -> Vec<Arc<Endpoint>> {
-    let mut endpoints = Vec::<(Arc<Endpoint>, At)>::new();
+pub(crate) fn read(file: &Fields<'_>, global: &Global, folder: &Path) -> Vec<Arc<EndpointConfig>> {
+    let mut endpoints = Vec::<(Arc<EndpointConfig>, At)>::new();
     let of_entry = |node| {
         let fields = Fields::new(node, &REMOTE_WRITE, file.problems);
         let urls = routing::urls(&fields, global.is_stored);
@@ -176,21 +178,25 @@ pub(crate) fn read(file: &Fields<'_>, global: &Global, folder: &Path) -> Vec<Arc
         let endpoints = routing::endpoints(&fields, entry, &urls);
         endpoints.into_iter().map(move |endpoint| (node, endpoint))
     };
-    let mut unnamed = Vec::<Endpoint>::new();
+    let mut unnamed = Vec::<EndpointConfig>::new();
     for (node, mut endpoint) in file.items("remote_write").into_iter().flat_map(of_entry) {
-        // A name at the entry's own place is not the user's, but hides a variable.
+        // A `name` with the same position as the entry was not written by the user, but generated
+        // to hide the value of a variable.
         if node.child("name").is_none_or(|name| name.at == node.at) {
             if unnamed.contains(&endpoint) {
                 continue;
             }
             unnamed.push(endpoint.clone());
-            let same = unnamed.iter().filter(|it| it.identity == endpoint.identity);
+            let same = unnamed
+                .iter()
+                .filter(|other_endpoint| other_endpoint.identity == endpoint.identity);
             if let nth @ 2.. = same.count() {
                 endpoint.identity += &format!(" ({nth})");
             }
         }
-        let is_namesake =
-            |have: &Endpoint| have.identity == endpoint.identity || routing::clash(have, &endpoint);
+        let is_namesake = |have: &EndpointConfig| {
+            have.identity == endpoint.identity || routing::have_conflicting_names(have, &endpoint)
+        };
         match endpoints.iter().find(|(have, _)| is_namesake(have)) {
             Some((have, _)) if **have == endpoint => {}
             Some((_, at)) => {
@@ -211,7 +217,7 @@ pub(crate) fn read(file: &Fields<'_>, global: &Global, folder: &Path) -> Vec<Arc
         .collect()
 }
 
-fn endpoint(fields: &Fields<'_>, url: String, global: &Global, folder: &Path) -> Endpoint {
+fn endpoint(fields: &Fields<'_>, url: String, global: &Global, folder: &Path) -> EndpointConfig {
     let headers = headers(fields);
     let metadata = fields.subsection("metadata_config", &METADATA);
     metadata.count("max_samples_per_send");
@@ -224,7 +230,7 @@ fn endpoint(fields: &Fields<'_>, url: String, global: &Global, folder: &Path) ->
     former_identities.retain(|former| *former != identity);
     let queue_fields = fields.subsection("queue_config", &QUEUE);
     let otlp = otlp::read(fields, &queue_fields);
-    Endpoint {
+    EndpointConfig {
         identity,
         former_identities,
         start_at: fields.choice("start_at", &STARTS).unwrap_or_default(),
@@ -252,24 +258,19 @@ fn endpoint(fields: &Fields<'_>, url: String, global: &Global, folder: &Path) ->
         send_metadata: metadata.flag("send").unwrap_or(true),
         metadata_interval_ms: metadata.positive_ms("send_interval").unwrap_or(60_000),
         queue: queue(&queue_fields),
-        http_client: Reader::new(global.is_stored, folder).endpoint_client(fields),
+        http_client: ClientReader::new(global.is_stored, folder).endpoint_client(fields),
         failed_request_logging: fields.flag("failed_request_logging").unwrap_or(false),
         networks: None,
         url,
         headers,
+        otlp,
+        conversion: otlp::conversion(fields, global.is_stored),
+        former_names,
+        shaping: Some(super::shaping::read(fields, global, folder))
+            .filter(|shaping| *shaping != Default::default())
+            .map(Arc::new),
+        routing: Default::default(),
     }
-    .with_settings(|own| {
-        own.otlp = otlp;
-        own.conversion = otlp::conversion(fields, global.is_stored);
-        own.former_names = former_names;
-        let shaping = super::shaping::read(fields, global, folder);
-        own.shaping = (shaping != Default::default()).then(|| Arc::new(shaping));
-    })
-}
-
-/// Lets endpoints keep their positions in the write-ahead log when their names or URLs change.
-pub fn succeed(before: &[Arc<Endpoint>], now: &mut [Arc<Endpoint>]) {
-    Destination::pass_on(&Destination::of_all(before), now);
 }
 
 fn headers(fields: &Fields<'_>) -> Vec<(String, String)> {
@@ -341,7 +342,7 @@ mod tests {
     fn former(before: &[Arc<Endpoint>], now: &mut [Arc<Endpoint>]) -> Vec<Vec<String>> {
         super::succeed(before, now);
         now.iter()
-            .map(|one| one.former_identities.clone())
+            .map(|endpoint| endpoint.former_identities.clone())
             .collect()
     }
 

@@ -51,12 +51,13 @@ pub(crate) const RING: Section = Section::new(
 )
 .hints(&[("excluded_zones", "stop the nodes of these zones")]);
 
-/// How this node finds the others. An empty text or list is not set.
+/// How this node finds its peers. An empty string or list means that the setting is absent.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct RingSettings {
-    /// An etcd or a Consul.
+    /// The store through which nodes find each other: etcd or Consul.
     pub store: StoreSettings,
-    /// The prefix of the stored configurations. Nodes with different ones are not one cluster.
+    /// The key prefix of the stored configurations. Nodes with different prefixes do not form one
+    /// cluster.
     pub configs_prefix: String,
     /// `id`.
     pub node_name: String,
@@ -94,7 +95,8 @@ pub(crate) fn read(
     {
         "collectors/".clone_into(&mut own.prefix);
     }
-    // Anywhere else below their prefix, the cluster's key would be listed as a configuration.
+    // Anywhere else below the configurations' prefix, the cluster's key would be listed as a
+    // configuration.
     if own.prefix.starts_with(&configs.prefix) {
         own.prefix.clone_from(&configs.prefix);
     }

@@ -1,7 +1,7 @@
 //! Reads the keys of `remote_write` that say where samples go and how fast: `tenant`, `urls`,
 //! `spread`, `rate_limit` and `fresh_first`.
 
-use super::Endpoint;
+use super::EndpointConfig;
 use super::endpoint_identity::{TENANT_HEADER, identity};
 use super::http_client::headers::{RESERVED_HEADERS, name_problem};
 use super::section::{Fields, Key, Section, key};
@@ -11,26 +11,27 @@ use ringscrape_model::routing::{
     split_member,
 };
 
-/// Each URL has a queue of its own on every shard.
+/// The maximum number of `urls`. Each has a queue of its own on every shard.
 const URLS_MAX: usize = 100;
 const TENANTS_DEFAULT: u32 = 10_000;
 /// All tenants' positions must fit into the cursor file.
 const TENANTS_MAX: u32 = 100_000;
-/// A backlog counts from 10 s on, so a smaller window would never be enough.
+/// The shortest window for `fresh_first`. An endpoint counts as lagging only from 10 s on, so a
+/// smaller window would never be enough.
 const WINDOW_MS_MIN: u64 = 30_000;
 
-const NONE: &str = "none (not in Prometheus)";
-pub(crate) const URLS_KEY: Key = key("urls", "list of URLs", NONE).doc(
+const NO_DEFAULT: &str = "none (not in Prometheus)";
+pub(crate) const URLS_KEY: Key = key("urls", "list of URLs", NO_DEFAULT).doc(
     "Instead of `url`: [several receivers](routing.md#several-urls) that share the series. Needs \
      `name`.",
 );
 pub(crate) const SPREAD_KEY: Key =
-    key("spread", "mapping", NONE).doc("How series are divided among `urls`.");
-pub(crate) const TENANT_KEY: Key = key("tenant", "mapping", NONE)
+    key("spread", "mapping", NO_DEFAULT).doc("How series are divided among `urls`.");
+pub(crate) const TENANT_KEY: Key = key("tenant", "mapping", NO_DEFAULT)
     .doc("Sends each target's samples to [the tenant that its label names](routing.md#tenants).");
-pub(crate) const RATE_LIMIT_KEY: Key = key("rate_limit", "mapping", NONE)
+pub(crate) const RATE_LIMIT_KEY: Key = key("rate_limit", "mapping", NO_DEFAULT)
     .doc("[The most that this process sends](routing.md#a-rate-limit) to each URL.");
-pub(crate) const FRESH_FIRST_KEY: Key = key("fresh_first", "mapping", NONE).doc(
+pub(crate) const FRESH_FIRST_KEY: Key = key("fresh_first", "mapping", NO_DEFAULT).doc(
     "After an outage, sends [new samples before the backlog](routing.md#fresh-samples-first).",
 );
 
@@ -109,14 +110,15 @@ pub(crate) fn urls(fields: &Fields<'_>, is_stored: bool) -> Vec<String> {
     urls
 }
 
-/// A URL as it stands in an identity, which is shown: without credentials and query.
-fn shown(url: &str) -> String {
+/// A URL as it appears in an endpoint's identity. Identities are displayed, so it has no
+/// credentials or query.
+fn display_url(url: &str) -> String {
     identity(url.split('?').next().unwrap_or(url), &[])
 }
 
-/// The messages give a URL's number, because it may hold a password.
+/// Validates `urls`. Messages refer to a URL by its number, because it may hold a password.
 fn check_urls(fields: &Fields<'_>, urls: &[String]) {
-    let plain = Vec::from_iter(urls.iter().map(|url| shown(url)));
+    let plain = Vec::from_iter(urls.iter().map(|url| display_url(url)));
     let nodes = fields.list("urls").unwrap_or_default();
     for (index, (url, node)) in urls.iter().zip(nodes).enumerate() {
         let problem = match url::Url::parse(url) {
@@ -134,12 +136,12 @@ fn check_urls(fields: &Fields<'_>, urls: &[String]) {
     }
 }
 
-/// Adds this file's keys to `entry`. Returns an endpoint for each of `urls`.
+/// Applies the routing keys to `entry`, and returns an endpoint for each of `urls`.
 pub(crate) fn endpoints(
     fields: &Fields<'_>,
-    mut entry: Endpoint,
+    mut entry: EndpointConfig,
     urls: &[String],
-) -> Vec<Endpoint> {
+) -> Vec<EndpointConfig> {
     let routing = Routing {
         tenants: tenants(fields, &entry),
         spread: spread(fields, &entry.identity, urls),
@@ -151,21 +153,21 @@ pub(crate) fn endpoints(
         *max = (*max).min(limit.samples_per_s.try_into().unwrap_or(u32::MAX));
     }
     let is_spread = routing.spread.is_some();
-    entry = entry.with_settings(|own| own.routing = routing);
+    entry.routing = routing;
     if !is_spread {
         return vec![entry];
     }
     let mut names = fields.texts("former_names").unwrap_or_default();
     names.push(entry.identity.clone());
     let member = |(index, url): (usize, &String)| {
-        let plain = shown(url);
+        let plain = display_url(url);
         let own = member_identity(&entry.identity, &plain);
         let mut former = Vec::from_iter(names.iter().map(|name| member_identity(name, &plain)));
         former.retain(|former| *former != own);
         former.push(identity(url, &entry.headers));
         // The first URL takes over the backlog of an entry that had a single `url`.
         former.extend(names.iter().filter(|_| index == 0).cloned());
-        Endpoint {
+        EndpointConfig {
             identity: own,
             former_identities: former,
             url: url.clone(),
@@ -175,29 +177,31 @@ pub(crate) fn endpoints(
     urls.iter().enumerate().map(member).collect()
 }
 
-/// The endpoint's identity, or the name of the entry of whose `urls` it is one.
-pub(crate) fn name(endpoint: &Endpoint) -> &str {
-    let member = split_member(&endpoint.identity).filter(|_| endpoint.routing().spread.is_some());
+/// The endpoint's identity or, if it is one of an entry's `urls`, the name of that entry.
+pub(crate) fn name(endpoint: &EndpointConfig) -> &str {
+    let member = split_member(&endpoint.identity).filter(|_| endpoint.routing.spread.is_some());
     member.map_or(&endpoint.identity, |(name, _)| name)
 }
 
 /// Gives the endpoint's entry another name.
-pub(crate) fn rename(endpoint: &Endpoint, to: &str) -> Endpoint {
+pub(crate) fn rename(endpoint: &EndpointConfig, to: &str) -> EndpointConfig {
     let renamed = |identity: &str| identity.replacen(name(endpoint), to, 1);
     let mut endpoint = endpoint.clone();
     endpoint.identity = renamed(&endpoint.identity);
-    endpoint.with_settings(|own| {
-        let members = own.routing.spread.iter_mut().flat_map(|it| &mut it.members);
-        members.for_each(|member| *member = renamed(member));
-    })
+    if let Some(spread) = &mut endpoint.routing.spread {
+        for member in &mut spread.members {
+            *member = renamed(member);
+        }
+    }
+    endpoint
 }
 
 /// Whether two endpoints come from different entries with one name. Their URLs would share series.
-pub(crate) fn clash(a: &Endpoint, b: &Endpoint) -> bool {
-    a.routing().spread != b.routing().spread && name(a) == name(b)
+pub(crate) fn have_conflicting_names(a: &EndpointConfig, b: &EndpointConfig) -> bool {
+    a.routing.spread != b.routing.spread && name(a) == name(b)
 }
 
-fn tenants(entry: &Fields<'_>, endpoint: &Endpoint) -> Option<Tenants> {
+fn tenants(entry: &Fields<'_>, endpoint: &EndpointConfig) -> Option<Tenants> {
     entry.node("tenant")?;
     let fields = entry.subsection("tenant", &TENANT);
     let label = fields.text("label").unwrap_or_default();
@@ -252,7 +256,8 @@ fn spread(entry: &Fields<'_>, name: &str, urls: &[String]) -> Option<Spread> {
         return None;
     }
     let fields = entry.subsection("spread", &SPREAD);
-    let (by, without) = (fields.texts("by"), fields.texts("without"));
+    let by = fields.texts("by");
+    let without = fields.texts("without");
     let is_split = |name: &&String| ["le", "quantile"].contains(&name.as_str());
     if by.is_some() && without.is_some() {
         fields.refuse("without", "give either `by` or `without`");
@@ -268,11 +273,13 @@ fn spread(entry: &Fields<'_>, name: &str, urls: &[String]) -> Option<Spread> {
         let message = format!("`copies` is {copies}, but `urls` has only {}", urls.len());
         fields.refuse("copies", message);
     }
-    let member = |url: &String| member_identity(name, &shown(url));
+    let member = |url: &String| member_identity(name, &display_url(url));
     Some(Spread {
         members: urls.iter().map(member).collect(),
         is_without: without.is_some(),
-        labels: (without.or(by)).unwrap_or_else(|| vec!["job".into(), "instance".into()]),
+        labels: without
+            .or(by)
+            .unwrap_or_else(|| vec!["job".into(), "instance".into()]),
         copies,
     })
 }
@@ -303,7 +310,7 @@ fn fresh_first(entry: &Fields<'_>) -> Option<u64> {
 
 #[cfg(test)]
 mod tests {
-    use crate::{Config, endpoint_hash};
+    use crate::{Config, hash_endpoint};
     use std::path::Path;
 
     fn parse(entry: &str) -> Result<Config, String> {
@@ -313,10 +320,8 @@ mod tests {
 
     #[test]
     fn wrong_settings_are_refused_with_file_line_and_cause() {
-        let (one, two) = (
-            "url: 'http://a/'",
-            "name: n, urls: ['http://a/', 'http://b/']",
-        );
+        let one = "url: 'http://a/'";
+        let two = "name: n, urls: ['http://a/', 'http://b/']";
         for (base, keys, cause) in [
             (one, "tenant: {}", "needs `label`"),
             (one, "tenant: {label: __tenant_id__}", "copy its value"),
@@ -366,7 +371,7 @@ mod tests {
     #[test]
     fn each_url_is_an_endpoint_and_the_first_follows_the_single_url() {
         let config = parse("name: n, urls: ['http://u:pw@a/', 'http://b/?p=pw']").unwrap();
-        let [a, b] = &config.remote_write[..] else {
+        let [a, b] = &config.endpoints()[..] else {
             panic!("two endpoints")
         };
         assert_eq!([&a.identity, &b.identity], ["n http://a/", "n http://b/"]);
@@ -381,12 +386,13 @@ mod tests {
         let inherits = |before: &str, now: &str, gone: &str| {
             let mut now = parse(now).unwrap().remote_write;
             crate::remote_write::succeed(&parse(before).unwrap().remote_write, &mut now);
-            now[0].former_identities.iter().any(|one| one == gone)
+            now[0]
+                .former_identities
+                .iter()
+                .any(|former_identity| former_identity == gone)
         };
-        let (a, b) = (
-            "name: n, urls: ['http://a/']",
-            "name: n, urls: ['http://b/']",
-        );
+        let a = "name: n, urls: ['http://a/']";
+        let b = "name: n, urls: ['http://b/']";
         assert!(inherits(a, b, "n http://a/"));
         assert!(!inherits(a, "name: m, urls: ['http://b/']", "n http://a/"));
         assert!(!inherits(a, "url: 'http://b/'", "n http://a/"));
@@ -403,7 +409,7 @@ mod tests {
             "fresh_first: {out_of_order_time_window: 1h}",
         ]
         .map(|keys| parse(&format!("url: 'http://a/', {keys}")).unwrap())
-        .map(|config| endpoint_hash(&config.remote_write[0]));
+        .map(|config| hash_endpoint(&config.endpoints()[0]));
         assert_eq!(std::collections::BTreeSet::from(hashes).len(), hashes.len());
     }
 }

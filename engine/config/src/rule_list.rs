@@ -31,7 +31,8 @@ pub fn read_rules(text: &str, validation: Validation) -> Result<Rules, Vec<Probl
         node,
     };
     let value = Value::Map(vec![entry]);
-    let (root, problems) = (Node { at, value }, Problems::default());
+    let root = Node { at, value };
+    let problems = Problems::default();
     let read = || relabel::rules(&Fields::new(&root, &LIST, &problems), "rules", validation);
     let rules = with_regex_total_max(REGEX_TOTAL_BYTES_MAX, || {
         with_regex_bytes_max(REGEX_BYTES_MAX, read)

@@ -2,7 +2,7 @@
 
 use super::global::{self, *};
 use super::group_labels::GroupLabels;
-use super::http_client::{self, Reader};
+use super::http_client::{self, ClientReader};
 use super::model::NATIVE_SCHEMAS;
 use super::naming::{self, Naming};
 use super::section::{Fields, Problems, Section, key};
@@ -12,7 +12,7 @@ use super::{
     series_limits,
 };
 use ahash::AHashMap;
-use ringscrape_model::own_settings::JobSettings;
+use ringscrape_model::job_settings::JobSettings;
 use std::path::Path;
 use std::sync::Arc;
 
@@ -29,7 +29,7 @@ pub(crate) const SCRAPE: Section = Section::new(
         )
         .doc("Time that a scrape may take, from connecting to the last byte."),
         PROTOCOLS.inherited(),
-        FALLBACK.inherited(),
+        FALLBACK_PROTOCOL.inherited(),
         key("metrics_path", "path", "`/metrics`").doc("Label `__metrics_path__`: path of the URL."),
         key("scheme", "`http` or `https`", "`http`").doc("Label `__scheme__`."),
         key("params", "mapping of lists", "none").doc("Query parameters of the URL."),
@@ -51,11 +51,11 @@ pub(crate) const SCRAPE: Section = Section::new(
         LIMIT_VALUES.inherited(),
         KEEP_DROPPED.inherited(),
         EXTRA_METRICS.inherited(),
-        job_options::METRICS.inherited(),
+        job_options::VMAGENT_SCRAPE_METRICS.inherited(),
         naming::VALIDATION,
         naming::ESCAPING,
         FAILURE_LOG.inherited(),
-        NATIVE.inherited(),
+        NATIVE_HISTOGRAMS.inherited(),
         ALWAYS_CLASSIC.inherited(),
         key("scrape_classic_histograms", "true or false", "as `global`")
             .doc("The name of `always_scrape_classic_histograms` in Prometheus 2."),
@@ -66,15 +66,15 @@ pub(crate) const SCRAPE: Section = Section::new(
         ),
         key("native_histogram_min_bucket_factor", "number", "0 = none")
             .doc("A native histogram whose buckets grow by a smaller factor is made coarser."),
-        job_options::BOUNDS.inherited(),
-        job_options::PARSING.inherited(),
-        job_options::TARGETS.inherited(),
-        job_options::PORT.inherited(),
-        job_options::RESERVED.inherited(),
-        job_options::CONFLICTS.inherited(),
-        job_options::NO_MARKERS.inherited(),
+        job_options::BOUNDS_AS_EXPOSED.inherited(),
+        job_options::LENIENT_PARSING.inherited(),
+        job_options::LENIENT_TARGETS.inherited(),
+        job_options::INSTANCE_DEFAULT_PORT.inherited(),
+        job_options::DROP_RESERVED_LABELS.inherited(),
+        job_options::RENAME_CONFLICTS.inherited(),
+        job_options::NO_STALE_MARKERS.inherited(),
         job_options::NO_KEEPALIVE.inherited(),
-        job_options::ALIGN,
+        job_options::ALIGN_INTERVAL,
         job_options::OFFSET,
         key("clustering", "mapping", "enabled")
             .doc("How the nodes of a cluster share the job's targets."),
@@ -86,7 +86,7 @@ pub(crate) const SCRAPE: Section = Section::new(
             .doc("Change or drop scraped series."),
     ],
 )
-.sharing(http_client::SHARED)
+.sharing(http_client::SHARED_SECTIONS)
 .unsupported(discovery::OTHER_KINDS);
 
 pub(crate) const STATIC: Section = Section::new(
@@ -133,8 +133,8 @@ pub(crate) fn read(
     jobs
 }
 
-/// Counts what each static target gets a copy of: its group's labels, and the job's name, path and
-/// parameters.
+/// Checks the total size of what each static target gets a copy of: its group's labels, and the
+/// job's name, path and parameters.
 fn count_copies(fields: &Fields<'_>, job: &ScrapeConfig, copies: &mut GroupLabels) {
     let params = job
         .params
@@ -161,7 +161,7 @@ pub(crate) fn monitors(
         file.refuse(sd::MONITORS, "this program has no Kubernetes discovery");
         return None;
     };
-    let reader = Reader::new(global.is_stored, folder);
+    let reader = ClientReader::new(global.is_stored, folder);
     let source = sd::entry(schema, node, reader, file.problems);
     let ignored = Problems::default();
     let no_keys = Fields::empty(node.at, &SCRAPE, &ignored);
@@ -178,7 +178,7 @@ pub(crate) fn monitors(
 fn is_local(job: &Fields<'_>, sources: &[sd::SdConfig]) -> bool {
     let local = sources
         .iter()
-        .filter(|one| one.settings.flag("own_node"))
+        .filter(|sd_config| sd_config.settings.flag("own_node"))
         .count();
     if local > 0 && local < sources.len() {
         let message = "every node would scrape the targets of the entries without `own_node`: \
@@ -197,7 +197,7 @@ fn job(fields: &Fields<'_>, name: &str, global: &Global, folder: &Path) -> Scrap
     naming.check_job(fields);
     let limits = Limits::read(fields, global.limits);
     let relabel_configs = relabel::rules(fields, "relabel_configs", naming.validation);
-    let clients = Reader::new(global.is_stored, folder);
+    let clients = ClientReader::new(global.is_stored, folder);
     let sd_configs = sd::read(fields, clients);
     let clustering = clustering::read(fields, is_local(fields, &sd_configs));
     let series_limits = global.series_limits.overridden_by(fields);
@@ -207,13 +207,13 @@ fn job(fields: &Fields<'_>, name: &str, global: &Global, folder: &Path) -> Scrap
     let rules = rules(fields, global, naming, limits);
     let drops_lines = !rules.metric_relabel_configs.is_empty() || series_limits.any();
     let types_each_block = global.types_each_block || (global.sends_otlp && drops_lines);
-    let rules = rules.with_settings(|own| {
-        *own = JobSettings {
+    let rules = rules.with_settings(|settings| {
+        *settings = JobSettings {
             options,
             series_limits,
             feeds_otlp: global.sends_otlp,
             types_each_block,
-            logs_attributes: global.logs_attributes,
+            stores_attributes: global.stores_attributes,
         }
     });
     ScrapeConfig {
@@ -224,7 +224,9 @@ fn job(fields: &Fields<'_>, name: &str, global: &Global, folder: &Path) -> Scrap
         scheme: scheme.unwrap_or("http").to_owned(),
         params: params(fields),
         rules: Arc::new(rules),
-        http_client: clients.allowing(&global.allowed_files).client(fields),
+        http_client: clients
+            .with_allowed_files(&global.allowed_files)
+            .client(fields),
         target_limit: limits.targets,
         keep_dropped_targets: limits.dropped_targets,
         failure_log_file: failure_log_file(fields, folder).or(global.failure_log_file.clone()),
@@ -294,7 +296,8 @@ fn rules(fields: &Fields<'_>, global: &Global, naming: Naming, limits: Limits) -
 /// The finest native histogram schema whose buckets grow by at least `bucket_factor`.
 /// Source: Prometheus scrape/scrape.go, `pickSchema`.
 fn schema_max(bucket_factor: f64) -> i32 {
-    let (coarsest, finest) = (*NATIVE_SCHEMAS.start(), *NATIVE_SCHEMAS.end());
+    let coarsest = *NATIVE_SCHEMAS.start();
+    let finest = *NATIVE_SCHEMAS.end();
     // The default, 1.00271, is just above the growth factor of the finest schema, 2^(2^-8).
     let factor = if bucket_factor <= 1.0 {
         1.00271

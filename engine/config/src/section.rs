@@ -88,7 +88,7 @@ impl Key {
 
 /// Keys that expect a list or mapping. A string given instead is probably a secret, so error
 /// messages do not show it.
-const HOLDING_SECRETS: &[&str] = &[
+const KEYS_HOLDING_SECRETS: &[&str] = &[
     "authorization",
     "azuread",
     "basic_auth",
@@ -108,9 +108,9 @@ const HOLDING_SECRETS: &[&str] = &[
 
 /// Describes the value found under `name` where a list or mapping was expected, without quoting
 /// secrets.
-fn misplaced(name: &str, node: &Node) -> String {
+fn describe_misplaced(name: &str, node: &Node) -> String {
     match node.value {
-        Value::Text(_) if HOLDING_SECRETS.contains(&name) => "a text".to_owned(),
+        Value::Text(_) if KEYS_HOLDING_SECRETS.contains(&name) => "a text".to_owned(),
         _ => node.describe(),
     }
 }
@@ -135,7 +135,7 @@ pub(crate) struct Fields<'a> {
     pub(crate) at: At,
     section: &'static Section,
     /// Extra accepted keys that are in no `Section`, such as those of the discovery kinds.
-    more: Vec<&'static str>,
+    extra_keys: Vec<&'static str>,
     entries: Vec<&'a Entry>,
     pub(crate) problems: &'a Problems,
 }
@@ -156,10 +156,10 @@ impl<'a> Fields<'a> {
         problems: &'a Problems,
     ) -> Self {
         let mut fields = Self::empty(node.at, section, problems);
-        fields.more = more;
+        fields.extra_keys = more;
         for entry in fields.mapping(path, node) {
             let name = entry.key.as_str();
-            if fields.known().any(|key| key == name) {
+            if fields.known_keys().any(|key| key == name) {
                 fields.entries.push(entry);
                 continue;
             }
@@ -167,7 +167,7 @@ impl<'a> Fields<'a> {
                 Some((_, hint)) => format!("`{name}` has no meaning here: {hint}"),
                 None if section.unsupported.contains(&name) => not_supported(&format!("`{name}`")),
                 None => {
-                    let known = Vec::from_iter(fields.known());
+                    let known = Vec::from_iter(fields.known_keys());
                     unknown_key(without_value(name), path, &known, section.unsupported)
                 }
             };
@@ -180,17 +180,17 @@ impl<'a> Fields<'a> {
         Self {
             at,
             section,
-            more: Vec::new(),
+            extra_keys: Vec::new(),
             entries: Vec::new(),
             problems,
         }
     }
 
     /// The names of all keys that this mapping accepts.
-    fn known(&self) -> impl Iterator<Item = &'static str> + Clone {
+    fn known_keys(&self) -> impl Iterator<Item = &'static str> + Clone {
         let shared = self.section.shared.iter().flat_map(|other| other.keys);
         let own = self.section.keys.iter().map(|key| key.name);
-        own.chain(self.more.iter().copied())
+        own.chain(self.extra_keys.iter().copied())
             .chain(shared.map(|key| key.name))
     }
 
@@ -202,7 +202,7 @@ impl<'a> Fields<'a> {
     /// The value of `name`, if it is given.
     pub(crate) fn node(&self, name: &str) -> Option<&'a Node> {
         debug_assert!(
-            self.known().any(|key| key == name),
+            self.known_keys().any(|key| key == name),
             "BUG: {name} is not a declared key of {}",
             self.section.path
         );
@@ -344,7 +344,7 @@ impl<'a> Fields<'a> {
             Value::Null => None,
             Value::List(items) => Some(items),
             _ => {
-                let found = misplaced(name, node);
+                let found = describe_misplaced(name, node);
                 self.refuse_at(node.at, format!("`{name}` must be a list, not {found}"));
                 None
             }
@@ -399,7 +399,7 @@ impl<'a> Fields<'a> {
             Value::Null => &[],
             Value::Map(entries) => entries,
             _ => {
-                let found = misplaced(name, node);
+                let found = describe_misplaced(name, node);
                 self.refuse_at(node.at, format!("`{name}` must be a mapping, not {found}"));
                 &[]
             }

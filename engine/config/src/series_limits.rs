@@ -15,14 +15,14 @@ pub(crate) const CONFIG_BUDGET: Key = key("series_budget", "count", "0 = none")
 
 /// The values of the keys; 0 = none.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub(crate) struct Values {
+pub(crate) struct LimitValues {
     per_target: u32,
     per_job: u64,
     /// The budget of each stored configuration.
     pub(crate) per_config: u64,
 }
 
-impl Values {
+impl LimitValues {
     /// Applies the keys of `global` or of a job. As in vmagent, 0 turns an inherited limit off.
     pub(crate) fn overridden_by(self, fields: &Fields<'_>) -> Self {
         let per_target = fields.count("series_limit");
@@ -42,7 +42,8 @@ impl Values {
         }
     }
 
-    /// The limits of a job. The configuration's budget has no id until `name_config_budget`.
+    /// The limits of a job. The stored configuration's budget has no id until `name_config_budget`
+    /// assigns one.
     pub(crate) fn of_job(self, name: &str, is_stored: bool) -> SeriesLimits {
         SeriesLimits {
             per_target: self.per_target,
@@ -52,7 +53,8 @@ impl Values {
     }
 }
 
-/// Nodes compare these ids, so they must never change.
+/// The id of a job's or configuration's series budget. Nodes compare these ids, so the hash must
+/// never change.
 pub(crate) fn budget_id(kind: &str, name: &str) -> u64 {
     xxh3_64(format!("{kind} {name}").as_bytes())
 }

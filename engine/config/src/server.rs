@@ -71,7 +71,7 @@ pub(crate) const TRACING_KEYS: Section = Section::new(
 );
 
 /// Validates the server-only sections, and returns a warning for each that is not empty.
-pub(super) fn not_done(file: &Fields<'_>, validation: Validation) -> Vec<String> {
+pub(super) fn ignored_features(file: &Fields<'_>, validation: Validation) -> Vec<String> {
     file.map("runtime");
     let notes = [
         rule_files(file),

@@ -6,60 +6,90 @@
 //! settings that may differ between nodes: paths, refresh intervals, allowed networks, the minimum
 //! interval and `keep_dropped_targets`. It must never change, since nodes of different releases
 //! compare it.
+//!
+//! The settings are destructured without `..`, so a new one does not compile until it is hashed or
+//! left out on purpose. Hash it only when it is set, so that other configurations keep their hash.
 
 use super::sd::{Setting, Settings};
 use super::{
-    CompressionChoice, Endpoint, KeyLabels, ProtobufMessage, ScrapeConfig, ScrapeProtocol,
-    ScrapeRules, StaticConfig,
+    CompressionChoice, EndpointConfig, KeyLabels, ProtobufMessage, QueueConfig, ScrapeConfig,
+    ScrapeProtocol, ScrapeRules, StaticConfig,
 };
 use ringscrape_model::http_client::HttpClientConfig;
-use ringscrape_model::job_options::JobOptions;
+use ringscrape_model::job_options::{JobOptions, SeriesOptions};
+use ringscrape_model::job_settings::JobSettings;
 use ringscrape_model::labels::Labels;
 use ringscrape_model::names::{Escaping, Validation};
+use ringscrape_model::otlp::{Conversion, Otlp, Resource};
+use ringscrape_model::relabel::shaping::Shaping;
 use ringscrape_model::relabel::{Extension, RuleConfig, Rules};
-use ringscrape_model::routing::Routing;
+use ringscrape_model::routing::{RateLimit, Routing, Spread, Tenants};
+use ringscrape_model::series_limits::SeriesLimits;
 use xxhash_rust::xxh3::Xxh3;
 
 /// Hashes the settings on which nodes must agree in order to share a job's targets.
 pub fn settings_hash(job: &ScrapeConfig) -> u64 {
+    let ScrapeConfig {
+        job_name,
+        scrape_interval_ms,
+        scrape_timeout_ms,
+        metrics_path,
+        scheme,
+        params,
+        rules,
+        http_client,
+        target_limit,
+        keep_dropped_targets: _,
+        failure_log_file: _,
+        is_clustered,
+        key_labels,
+        replication_factor,
+        replica_label,
+        relabel_configs,
+        static_configs,
+        file_sd_configs,
+        http_sd_configs,
+        sd_configs,
+        unit,
+        unit_version,
+        interval_min_ms: _,
+    } = job;
     let mut hash = StableHasher(Xxh3::new());
-    hash.text(&job.job_name);
-    hash.number(job.scrape_interval_ms);
-    hash.number(job.scrape_timeout_ms);
-    hash.text(&job.metrics_path);
-    hash.text(&job.scheme);
-    hash.list(&job.params, |hash, (name, values)| {
+    hash.text(job_name);
+    hash.number(*scrape_interval_ms);
+    hash.number(*scrape_timeout_ms);
+    hash.text(metrics_path);
+    hash.text(scheme);
+    hash.list(params, |hash, (name, values)| {
         hash.text(name);
         hash.texts(values);
     });
-    hash.rules(&job.rules);
-    hash.number(job.target_limit);
-    hash.flag(job.is_clustered);
-    hash.relabel(&job.relabel_configs);
-    hash.list(&job.static_configs, StableHasher::statics);
-    hash.number(job.file_sd_configs.len() as u64);
-    hash.list(&job.http_sd_configs, |hash, source| hash.text(&source.url));
-    // Settings that were added in later releases are hashed only if they are set, so older
-    // configurations keep their hash.
-    if let Some(unit) = job.unit {
+    hash.rules(rules);
+    hash.number(*target_limit);
+    hash.flag(*is_clustered);
+    hash.relabel(relabel_configs);
+    hash.list(static_configs, StableHasher::statics);
+    hash.number(file_sd_configs.len() as u64);
+    hash.list(http_sd_configs, |hash, source| hash.text(&source.url));
+    if let Some(unit) = unit {
         hash.number(unit.0);
-        hash.number(job.unit_version);
+        hash.number(*unit_version);
     }
-    match &job.key_labels {
+    match key_labels {
         KeyLabels::All => {}
         KeyLabels::Only(names) => hash.names("key_labels", names),
         KeyLabels::Without(names) => hash.names("exclude_labels", names),
     }
-    if !job.replica_label.is_empty() {
+    if !replica_label.is_empty() {
         hash.text("replica_label");
-        hash.text(&job.replica_label);
-        hash.number(job.replication_factor.into());
+        hash.text(replica_label);
+        hash.number(u64::from(*replication_factor));
     }
-    hash.client("http_client", &job.http_client);
-    for source in &job.http_sd_configs {
+    hash.client("http_client", http_client);
+    for source in http_sd_configs {
         hash.client(&source.url, &source.http_client);
     }
-    for source in &job.sd_configs {
+    for source in sd_configs {
         hash.text(source.schema.name);
         hash.settings(&source.settings);
         hash.client("http_client", &source.http_client);
@@ -82,7 +112,7 @@ pub fn targets_hash(job: &ScrapeConfig) -> u64 {
         scrape_interval_ms: if_read("__scrape_interval__", job.scrape_interval_ms),
         scrape_timeout_ms: if_read("__scrape_timeout__", job.scrape_timeout_ms),
         rules: ScrapeRules::default()
-            .with_settings(|own| own.options = options)
+            .with_settings(|settings| settings.options = options)
             .into(),
         http_client: Default::default(),
         target_limit: 0,
@@ -106,8 +136,9 @@ pub fn series_hash(job: &ScrapeConfig) -> u64 {
         enable_compression: true,
         ..ScrapeRules::clone(&job.rules)
     };
-    hash.rules(&rules.with_settings(|own| {
-        (own.options.offset_ms, own.options.no_stale_markers) = (None, false);
+    hash.rules(&rules.with_settings(|settings| {
+        settings.options.offset_ms = None;
+        settings.options.no_stale_markers = false;
     }));
     hash.texts(&job.rules.options().series.external_names);
     hash.client("http_client", &job.http_client);
@@ -116,89 +147,129 @@ pub fn series_hash(job: &ScrapeConfig) -> u64 {
 
 /// Hashes a remote-write endpoint's settings, except its `identity` and allowed networks. Endpoints
 /// with equal hashes are merged. The hash must never change, since each endpoint's position in the
-/// write-ahead log is stored under it.
-pub fn endpoint_hash(endpoint: &Endpoint) -> u64 {
+/// WAL is stored under it.
+pub fn hash_endpoint(endpoint: &EndpointConfig) -> u64 {
+    let EndpointConfig {
+        identity: _,
+        former_identities: _,
+        start_at: _,
+        url,
+        headers,
+        http_client,
+        failed_request_logging,
+        remote_timeout_ms,
+        write_relabel_configs,
+        external_labels,
+        protobuf_message,
+        compression,
+        send_exemplars,
+        send_native_histograms,
+        send_metadata,
+        metadata_interval_ms,
+        queue,
+        networks: _,
+        routing,
+        shaping,
+        otlp,
+        conversion,
+        former_names: _,
+    } = endpoint;
     let mut hash = StableHasher(Xxh3::new());
-    hash.text(&endpoint.url);
-    hash.pairs(&endpoint.headers);
-    hash.number(endpoint.remote_timeout_ms);
-    hash.relabel(&endpoint.write_relabel_configs);
-    hash.labels(&endpoint.external_labels);
-    hash.number(match endpoint.protobuf_message {
+    hash.text(url);
+    hash.pairs(headers);
+    hash.number(*remote_timeout_ms);
+    hash.relabel(write_relabel_configs);
+    hash.labels(external_labels);
+    hash.number(match protobuf_message {
         ProtobufMessage::Version1 => 1,
         ProtobufMessage::Version2 => 2,
     });
-    hash.number(match endpoint.compression {
+    hash.number(match compression {
         CompressionChoice::Auto => 1,
         CompressionChoice::Snappy => 2,
         CompressionChoice::Zstd => 3,
     });
-    hash.flag(endpoint.send_exemplars);
-    hash.flag(endpoint.send_metadata);
-    hash.number(endpoint.metadata_interval_ms);
-    let queue = &endpoint.queue;
-    hash.number(queue.requests_in_flight_max.into());
-    hash.number(queue.samples_per_send_max.into());
-    hash.number(queue.batch_send_deadline_ms);
-    hash.number(queue.backoff_min_ms);
-    hash.number(queue.backoff_max_ms);
-    hash.flag(queue.retry_on_http_429);
-    hash.number(queue.sample_age_limit_ms);
-    if queue.disk_usage_bytes_max > 0 {
+    hash.flag(*send_exemplars);
+    hash.flag(*send_metadata);
+    hash.number(*metadata_interval_ms);
+    let QueueConfig {
+        requests_in_flight_min: _,
+        requests_in_flight_max,
+        samples_per_send_max,
+        batch_send_deadline_ms,
+        backoff_min_ms,
+        backoff_max_ms,
+        retry_on_http_429,
+        sample_age_limit_ms,
+        disk_usage_bytes_max,
+    } = *queue;
+    hash.number(requests_in_flight_max.into());
+    hash.number(samples_per_send_max.into());
+    hash.number(batch_send_deadline_ms);
+    hash.number(backoff_min_ms);
+    hash.number(backoff_max_ms);
+    hash.flag(retry_on_http_429);
+    hash.number(sample_age_limit_ms);
+    if disk_usage_bytes_max > 0 {
         hash.text("max_disk_usage");
-        hash.number(queue.disk_usage_bytes_max);
+        hash.number(disk_usage_bytes_max);
     }
-    hash_shaping(&mut hash, endpoint);
-    if endpoint.send_native_histograms {
+    hash_shaping(&mut hash, shaping.as_deref());
+    if *send_native_histograms {
         hash.text("send_native_histograms");
     }
-    if endpoint.failed_request_logging {
+    if *failed_request_logging {
         hash.text("failed_request_logging");
     }
-    if let Some(otlp) = endpoint.otlp() {
-        hash.text(otlp.transport.name());
-        hash.text(otlp.encoding.name());
-        hash.number(otlp.bytes_per_send_max as u64);
+    if let Some(otlp) = otlp {
+        let Otlp {
+            transport,
+            encoding,
+            bytes_per_send_max,
+            spreads_targets: _,
+        } = *otlp;
+        hash.text(transport.name());
+        hash.text(encoding.name());
+        hash.number(bytes_per_send_max as u64);
     }
-    let conversion = &endpoint.settings().conversion;
-    if *conversion != Default::default() {
-        hash.number(conversion.adds_suffixes.map_or(2, u64::from));
-        hash.list(&conversion.start_time_metrics, |hash, name| hash.text(name));
-    }
-    if let Some(resource) = &conversion.resource {
-        hash.list(&resource.labels, |hash, name| hash.text(name));
-        hash.labels(&resource.attributes);
-        hash.relabel(&resource.rules);
-        hash.flag(resource.separates_timestamped);
-    }
-    hash.routing(endpoint.routing());
-    hash.client("http_client", &endpoint.http_client);
+    hash.conversion(conversion);
+    hash.routing(routing);
+    hash.client("http_client", http_client);
     hash.0.digest()
 }
 
 /// Hashes the settings that decide which series an endpoint makes of a log. Its address, its
 /// credentials and the pace of its requests do not count.
-pub(crate) fn content_hash(endpoint: &Endpoint) -> u64 {
+pub(crate) fn content_hash(endpoint: &EndpointConfig) -> u64 {
     let mut hash = StableHasher(Xxh3::new());
     hash.relabel(&endpoint.write_relabel_configs);
     hash.labels(&endpoint.external_labels);
-    hash_shaping(&mut hash, endpoint);
+    hash_shaping(&mut hash, endpoint.shaping.as_deref());
     hash.flag(endpoint.send_native_histograms);
-    let mut routing = endpoint.routing().clone();
-    (routing.rate_limit, routing.fresh_first_window_ms) = (None, None);
+    let mut routing = endpoint.routing.clone();
+    routing.rate_limit = None;
+    routing.fresh_first_window_ms = None;
     // Each record names the URLs that share it, and how.
     routing.spread = None;
     hash.routing(&routing);
     hash.0.digest()
 }
 
-fn hash_shaping(hash: &mut StableHasher, endpoint: &Endpoint) {
-    if let Some(shaping) = endpoint.shaping() {
+fn hash_shaping(hash: &mut StableHasher, shaping: Option<&Shaping>) {
+    if let Some(shaping) = shaping {
+        let Shaping {
+            downsampling_ms,
+            rules,
+            keep_input,
+            drop_input,
+            node_label: _,
+            is_node_label_set: _,
+        } = shaping;
         hash.text("shaping");
-        hash.number(shaping.downsampling_ms);
-        hash.list(&shaping.rules, |hash, rule| hash.number(rule.fingerprint));
-        hash.flag(shaping.keep_input);
-        hash.flag(shaping.drop_input);
+        hash.number(*downsampling_ms);
+        hash.list(rules, |hash, rule| hash.number(rule.fingerprint));
+        hash.flag(*keep_input);
+        hash.flag(*drop_input);
     }
 }
 
@@ -220,26 +291,72 @@ impl StableHasher {
         self.0.update(&number.to_le_bytes());
     }
 
+    fn conversion(&mut self, conversion: &Conversion) {
+        let Conversion {
+            resource,
+            start_time_metrics,
+            adds_suffixes,
+        } = conversion;
+        if *conversion != Conversion::default() {
+            self.number(adds_suffixes.map_or(2, u64::from));
+            self.texts(start_time_metrics);
+        }
+        if let Some(resource) = resource {
+            let Resource {
+                labels,
+                attributes,
+                rules,
+                separates_timestamped,
+            } = resource;
+            self.texts(labels);
+            self.labels(attributes);
+            self.relabel(rules);
+            self.flag(*separates_timestamped);
+        }
+    }
+
     fn routing(&mut self, routing: &Routing) {
-        if let Some(tenants) = &routing.tenants {
-            self.names("tenant", &[tenants.label.clone(), tenants.header.clone()]);
-            self.text(tenants.default.as_deref().unwrap_or_default());
-            self.number(tenants.count_max.into());
+        let Routing {
+            tenants,
+            spread,
+            rate_limit,
+            fresh_first_window_ms,
+        } = routing;
+        if let Some(tenants) = tenants {
+            let Tenants {
+                label,
+                header,
+                default,
+                count_max,
+            } = tenants;
+            self.names("tenant", &[label.clone(), header.clone()]);
+            self.text(default.as_deref().unwrap_or_default());
+            self.number(u64::from(*count_max));
         }
-        // The other URLs are left out: each record names those that it was logged for.
-        if let Some(spread) = &routing.spread {
-            self.names("spread", &spread.labels);
-            self.flag(spread.is_without);
-            self.number(spread.copies.into());
+        // The other URLs are left out: each record names those that it was appended for.
+        if let Some(spread) = spread {
+            let Spread {
+                members: _,
+                labels,
+                is_without,
+                copies,
+            } = spread;
+            self.names("spread", labels);
+            self.flag(*is_without);
+            self.number(u64::from(*copies));
         }
-        if let Some(limit) = routing.rate_limit {
+        if let Some(limit) = rate_limit {
+            let RateLimit {
+                samples_per_s,
+                bytes_per_s,
+            } = *limit;
             self.text("rate_limit");
-            self.number(limit.samples_per_s);
-            self.number(limit.bytes_per_s);
+            self.number(samples_per_s);
+            self.number(bytes_per_s);
         }
-        if let Some(window_ms) = routing.fresh_first_window_ms {
+        if let Some(window_ms) = fresh_first_window_ms {
             self.text("fresh_first");
-            self.number(window_ms);
+            self.number(*window_ms);
         }
     }
 
@@ -321,47 +438,86 @@ impl StableHasher {
     }
 
     fn rules(&mut self, rules: &ScrapeRules) {
-        self.flag(rules.honor_labels);
-        self.flag(rules.honor_timestamps);
-        self.flag(rules.track_timestamps_staleness);
-        self.relabel(&rules.metric_relabel_configs);
-        self.number(rules.sample_limit);
-        self.number(rules.label_limit);
-        self.number(rules.label_name_length_limit);
-        self.number(rules.label_value_length_limit);
-        self.number(rules.body_size_limit_bytes);
-        self.flag(rules.extra_scrape_metrics);
-        self.flag(rules.enable_compression);
-        self.flag(rules.follow_redirects);
-        self.list(&rules.scrape_protocols, Self::protocol);
-        self.option(rules.fallback_scrape_protocol.as_ref(), Self::protocol);
-        // Settings that were added in later releases are hashed only if they are set, so older
-        // configurations keep their hash.
+        // `native_of` reads the settings of native histograms.
+        let ScrapeRules {
+            honor_labels,
+            honor_timestamps,
+            track_timestamps_staleness,
+            ref metric_relabel_configs,
+            sample_limit,
+            label_limit,
+            label_name_length_limit,
+            label_value_length_limit,
+            body_size_limit_bytes,
+            extra_scrape_metrics,
+            enable_compression,
+            follow_redirects,
+            ref scrape_protocols,
+            fallback_scrape_protocol,
+            scrape_native_histograms: _,
+            always_scrape_classic_histograms: _,
+            convert_classic_histograms_to_nhcb,
+            validation,
+            escaping,
+            out_of_order_window_ms,
+            start_timestamps,
+            native_histogram_bucket_limit: _,
+            native_histogram_schema_max: _,
+            networks: _,
+        } = *rules;
+        self.flag(honor_labels);
+        self.flag(honor_timestamps);
+        self.flag(track_timestamps_staleness);
+        self.relabel(metric_relabel_configs);
+        self.number(sample_limit);
+        self.number(label_limit);
+        self.number(label_name_length_limit);
+        self.number(label_value_length_limit);
+        self.number(body_size_limit_bytes);
+        self.flag(extra_scrape_metrics);
+        self.flag(enable_compression);
+        self.flag(follow_redirects);
+        self.list(scrape_protocols, Self::protocol);
+        self.option(fallback_scrape_protocol.as_ref(), Self::protocol);
         for (is_set, name) in [
-            (rules.convert_classic_histograms_to_nhcb, "nhcb"),
-            (rules.validation == Validation::Legacy, "legacy"),
-            (rules.escaping != Escaping::AllowUtf8, rules.escaping.name()),
-            (rules.start_timestamps.as_zero_samples, "zero_samples"),
-            (rules.start_timestamps.stored, "start_timestamps"),
+            (convert_classic_histograms_to_nhcb, "nhcb"),
+            (validation == Validation::Legacy, "legacy"),
+            (escaping != Escaping::AllowUtf8, escaping.name()),
+            (start_timestamps.as_zero_samples, "zero_samples"),
+            (start_timestamps.stored, "start_timestamps"),
         ] {
             if is_set {
                 self.text(name);
             }
         }
-        if rules.out_of_order_window_ms > 0 {
+        if out_of_order_window_ms > 0 {
             self.text("out_of_order_time_window");
-            self.number(rules.out_of_order_window_ms);
+            self.number(out_of_order_window_ms);
         }
-        let limits = rules.series_limits();
-        if limits.any() {
+        // The others follow from the endpoints, which have hashes of their own.
+        let JobSettings {
+            options,
+            series_limits,
+            feeds_otlp: _,
+            types_each_block: _,
+            stores_attributes: _,
+        } = rules.settings();
+        let SeriesLimits {
+            per_target,
+            job,
+            config,
+        } = *series_limits;
+
+        if series_limits.any() {
             self.text("series_limits");
-            self.number(limits.per_target.into());
-            for budget in [limits.job, limits.config] {
+            self.number(per_target.into());
+            for budget in [job, config] {
                 self.number(budget.map_or(0, |budget| budget.series));
             }
         }
-        self.options(rules.options());
-        let (native, default) = (native_of(rules), native_of(&ScrapeRules::default()));
+        self.options(options);
+        let native = native_of(rules);
+        let default = native_of(&ScrapeRules::default());
         if native != default {
             self.text("native_histograms");
             for number in native {
@@ -372,22 +528,37 @@ impl StableHasher {
 
     /// Leaves out `disable_keepalive`, and the names of external labels, which nodes may differ in.
     fn options(&mut self, options: &JobOptions) {
-        let series = &options.series;
+        let JobOptions {
+            ref series,
+            lenient_targets,
+            instance_default_port,
+            no_stale_markers,
+            disable_keepalive: _,
+            offset_ms,
+        } = *options;
+        let SeriesOptions {
+            bounds_as_exposed,
+            lenient_parsing,
+            drop_reserved_labels,
+            rename_conflicts,
+            vmagent_scrape_metrics,
+            external_names: _,
+        } = *series;
         for (is_set, name) in [
-            (series.bounds_as_exposed, "bounds_as_exposed"),
-            (series.lenient_parsing, "lenient_parsing"),
-            (series.drop_reserved_labels, "drop_reserved_labels"),
-            (series.rename_conflicts, "rename_conflicts"),
-            (series.vmagent_scrape_metrics, "vmagent_scrape_metrics"),
-            (options.lenient_targets, "lenient_targets"),
-            (options.instance_default_port, "instance_default_port"),
-            (options.no_stale_markers, "no_stale_markers"),
+            (bounds_as_exposed, "bounds_as_exposed"),
+            (lenient_parsing, "lenient_parsing"),
+            (drop_reserved_labels, "drop_reserved_labels"),
+            (rename_conflicts, "rename_conflicts"),
+            (vmagent_scrape_metrics, "vmagent_scrape_metrics"),
+            (lenient_targets, "lenient_targets"),
+            (instance_default_port, "instance_default_port"),
+            (no_stale_markers, "no_stale_markers"),
         ] {
             if is_set {
                 self.text(name);
             }
         }
-        if let Some(offset_ms) = options.offset_ms {
+        if let Some(offset_ms) = offset_ms {
             self.text("scrape_offset");
             self.number(offset_ms);
         }
@@ -409,7 +580,9 @@ impl StableHasher {
             self.rule(rule);
             if extension != Extension::NONE {
                 self.text(extension.action_name(rule));
-                self.list(&extension.condition, |hash, one| hash.text(one.as_str()));
+                self.list(&extension.condition, |hash, selector| {
+                    hash.text(selector.as_str())
+                });
                 self.flag(extension.is_vmagent);
                 self.text(&extension.pattern);
                 self.pairs(&extension.labels);

@@ -14,7 +14,8 @@ use std::path::Path;
 use std::sync::Arc;
 use xxhash_rust::xxh3::Xxh3;
 
-/// The most rules of one endpoint. Each looks at every scrape, and saves a file per interval.
+/// The maximum number of aggregation rules per endpoint. Each rule looks at every scrape, and saves
+/// a file per interval.
 const RULES_MAX: usize = 500;
 const QUANTILES_MAX: usize = 100;
 const INTERVAL_MS_MAX: u64 = 7 * 24 * 3_600_000;
@@ -107,7 +108,7 @@ pub(crate) fn read(endpoint: &Fields<'_>, global: &Global, folder: &Path) -> Sha
     }
     let fields = endpoint.subsection("aggregation", &AGGREGATION);
     let keep_input = fields.flag("keep_input").unwrap_or(false);
-    let mut reader = Reader {
+    let mut reader = RuleReader {
         defaults: inherited(&fields, &AggregationRule::default()),
         validation: global.naming.validation,
         keep_input,
@@ -118,9 +119,10 @@ pub(crate) fn read(endpoint: &Fields<'_>, global: &Global, folder: &Path) -> Sha
         for path in texts("rule_files", std::slice::from_ref(item), fields.problems) {
             match reader.add_file(&folder.join(path), global.expands_env) {
                 Ok(notes) => fields.problems.notes.borrow_mut().extend(notes),
-                Err(error) => {
-                    (error.to_string().lines()).for_each(|line| fields.refuse_at(item.at, line))
-                }
+                Err(error) => error
+                    .to_string()
+                    .lines()
+                    .for_each(|line| fields.refuse_at(item.at, line)),
             }
         }
     }
@@ -133,7 +135,8 @@ pub(crate) fn read(endpoint: &Fields<'_>, global: &Global, folder: &Path) -> Sha
     // As in vmagent, an empty file of rules changes nothing, whatever `drop_input` says.
     if !reader.rules.is_empty() {
         shaping.rules = reader.rules;
-        (shaping.keep_input, shaping.drop_input) = (keep_input, drop_input);
+        shaping.keep_input = keep_input;
+        shaping.drop_input = drop_input;
         shaping.node_label = node_label.to_owned();
         shaping.is_node_label_set = fields.non_empty("node_label").is_some();
     }
@@ -142,22 +145,23 @@ pub(crate) fn read(endpoint: &Fields<'_>, global: &Global, folder: &Path) -> Sha
 
 /// Collects the rules of one endpoint.
 #[derive(Default)]
-struct Reader {
+struct RuleReader {
     defaults: AggregationRule,
     validation: Validation,
     keep_input: bool,
     rules: Vec<Arc<AggregationRule>>,
 }
 
-impl Reader {
-    /// Returns the notes on its variables.
+impl RuleReader {
+    /// Adds the rules in the file at `path`. Returns the notes about its variables.
     fn add_file(&mut self, path: &Path, expands_env: bool) -> Result<Vec<String>, ConfigError> {
         let text = text::read(path).map_err(|cause| {
             ConfigError::of_file(path, format!("cannot read this file of rules: {cause}"))
         })?;
         let features = Features::default().expanding_env(expands_env);
         let document = Document::parse(path, &text, features, &variables::of_process)?;
-        let (root, problems) = (&document.root, &document.problems);
+        let root = &document.root;
+        let problems = &document.problems;
         match &root.value {
             Value::Null => {}
             Value::List(items) => self.add(items, problems),
@@ -233,9 +237,11 @@ fn inherited(fields: &Fields<'_>, defaults: &AggregationRule) -> AggregationRule
             .unwrap_or(defaults.dedup_interval_ms),
         drop_input_labels: names(fields, "drop_input_labels")
             .unwrap_or_else(|| defaults.drop_input_labels.clone()),
-        ignore_first_intervals: (fields.count("ignore_first_intervals"))
+        ignore_first_intervals: fields
+            .count("ignore_first_intervals")
             .unwrap_or(defaults.ignore_first_intervals),
-        ignore_old_samples: (fields.flag("ignore_old_samples"))
+        ignore_old_samples: fields
+            .flag("ignore_old_samples")
             .unwrap_or(defaults.ignore_old_samples),
         ..AggregationRule::default()
     }
@@ -256,7 +262,9 @@ fn duration_ms(fields: &Fields<'_>, key: &str) -> Option<u64> {
         };
         let units = [("s", 1e3), ("m", 6e4), ("h", 3.6e6)];
         let ms = units.iter().find_map(|(unit, ms)| {
-            let number = text.strip_suffix(unit).filter(|own| own.contains('.'))?;
+            let number = text
+                .strip_suffix(unit)
+                .filter(|digits| digits.contains('.'))?;
             Some(number.parse::<f64>().ok()? * ms)
         })?;
         (0.0..1e15).contains(&ms).then(|| ms.round() as u64)
@@ -343,7 +351,9 @@ fn output(text: &str) -> Result<(Output, Vec<u64>), String> {
              \"quantiles(0.5, 0.99)\""
         )
     };
-    let list = rest.strip_prefix('(').and_then(|own| own.strip_suffix(')'));
+    let list = rest
+        .strip_prefix('(')
+        .and_then(|inner| inner.strip_suffix(')'));
     let mut quantiles = Vec::new();
     for number in list.ok_or_else(wrong)?.split(',') {
         let phi = number.trim().parse::<f64>().ok();
@@ -357,14 +367,16 @@ fn output(text: &str) -> Result<(Output, Vec<u64>), String> {
     Ok((Output::Quantiles, quantiles))
 }
 
-/// A rule's keys in JSON, with those that it inherits, and whether names must be legacy ones.
+/// Serialises a rule as JSON: its own keys, the keys that it inherits, and whether names must be
+/// valid legacy names.
 fn definition(node: &Node, rule: &AggregationRule, validation: Validation) -> String {
     fn json_of(node: &Node) -> Json {
         match &node.value {
             Value::Null => Json::Null,
             Value::Text(text) => text.as_str().into(),
             Value::List(items) => items.iter().map(json_of).collect(),
-            Value::Map(entries) => (entries.iter())
+            Value::Map(entries) => entries
+                .iter()
                 .map(|entry| (entry.key.as_str(), json_of(&entry.node)))
                 .collect(),
         }
@@ -380,7 +392,7 @@ fn definition(node: &Node, rule: &AggregationRule, validation: Validation) -> St
     json!([keys, validation == Validation::Legacy]).to_string()
 }
 
-/// Makes a rule of its `AggregationRule::definition`.
+/// Rebuilds a rule from its `AggregationRule::definition`.
 pub fn read_aggregation_rule(definition: &str) -> Option<AggregationRule> {
     fn node_of(json: Json) -> Node {
         let at = At::default();
@@ -398,7 +410,8 @@ pub fn read_aggregation_rule(definition: &str) -> Option<AggregationRule> {
         Node { at, value }
     }
     let (keys, is_legacy) = serde_json::from_str(definition).ok()?;
-    let (mut reader, problems) = (Reader::default(), Problems::default());
+    let mut reader = RuleReader::default();
+    let problems = Problems::default();
     if is_legacy {
         reader.validation = Validation::Legacy;
     }
@@ -432,7 +445,7 @@ fn fingerprint(node: &Node, rule: &AggregationRule) -> u64 {
     for key in ["match", "interval", "outputs"].into_iter().chain(relabel) {
         node.child(key)
             .into_iter()
-            .for_each(|own| add(&mut hash, own));
+            .for_each(|node| add(&mut hash, node));
         hash.update(&[0xfd]);
     }
     for names in [&rule.by, &rule.without, &rule.drop_input_labels] {
@@ -448,7 +461,7 @@ mod tests {
     use crate::Config;
     use ringscrape_model::relabel::shaping::Shaping;
 
-    /// Loads an endpoint whose rules are in a file. Errors lack the folder.
+    /// Loads an endpoint whose rules are in a file. The folder is removed from error messages.
     fn load(keys: &str, rules: &str) -> Result<Option<Shaping>, String> {
         let dir = tempfile::tempdir().map_err(|error| error.to_string())?;
         let main = format!(
@@ -460,8 +473,8 @@ mod tests {
         let folder = format!("{}/", dir.path().display());
         let config = Config::load(dir.path().join("main.yml"));
         let config = config.map_err(|error| error.to_string().replace(&folder, ""))?;
-        let shaping = config.remote_write[0].shaping();
-        Ok(shaping.map(|shaping| Shaping::clone(shaping)))
+        let shaping = config.endpoints()[0].shaping.clone();
+        Ok(shaping.map(|shaping| Shaping::clone(&shaping)))
     }
 
     #[test]
@@ -534,7 +547,7 @@ mod tests {
             Config::load_with(&dir.path().join("main.yml"), features).unwrap()
         };
         let config = load(rules, true);
-        let rule = &config.remote_write[0].shaping().unwrap().rules[0];
+        let rule = &config.endpoints()[0].shaping.clone().unwrap().rules[0];
         assert_eq!((rule.selectors[0].as_str(), config.notes().len()), ("x", 0));
         let rules = "- {match: '{job=\"${JOB}\"}', interval: 1m, outputs: [max]}";
         let notes = load(rules, false).notes().join("\n");

@@ -38,7 +38,8 @@ fn expect(path: &Path, text: &str) {
 
 #[test]
 fn files_are_accepted_or_refused_with_the_expected_message() {
-    let (mut good, mut bad) = (0, 0);
+    let mut good = 0;
+    let mut bad = 0;
     for entry in std::fs::read_dir(crate_folder().join("tests/files")).unwrap() {
         let path = entry.unwrap().path();
         let name = path.file_name().unwrap().to_str().unwrap();
@@ -351,7 +352,8 @@ fn endpoints_are_told_apart_by_identity() {
             "http://h:9/w"
         ]
     );
-    let (plain, named) = (&config.remote_write[0], &config.remote_write[2]);
+    let plain = &config.remote_write[0];
+    let named = &config.remote_write[2];
     assert_eq!(plain.url, "http://u:p@h:9/w?a=b");
     assert!(plain.former_identities.is_empty());
     assert_eq!(plain.start_at, StartAt::Now);

@@ -105,7 +105,7 @@ const CLIENT_AUTH: &[(ClientAuth, &str)] = &[
 ];
 
 /// Values of `client_auth_type` that require a certificate without verifying it.
-const UNVERIFIED: &[&str] = &["RequireAnyClientCert", "RequireClientCert"];
+const UNVERIFIED_AUTH_TYPES: &[&str] = &["RequireAnyClientCert", "RequireClientCert"];
 
 const VERSIONS: &[(TlsVersion, &str)] =
     &[(TlsVersion::Tls12, "TLS12"), (TlsVersion::Tls13, "TLS13")];
@@ -129,7 +129,7 @@ const CURVES: &[(NamedGroup, &str)] = &[
     (NamedGroup::X25519, "X25519"),
 ];
 
-/// Parts of the names of the curves and suites that only Go has.
+/// Substrings of the names of the curves and cipher suites that Go supports and rustls does not.
 const ONLY_IN_GO: [&str; 3] = ["CurveP521", "_CBC_SHA", "TLS_RSA_WITH_AES_"];
 
 /// The cost of a bcrypt hash.
@@ -152,8 +152,8 @@ pub fn read(path: &Path, text: &str) -> Result<WebSettings, ConfigError> {
     read_with_skipped(path, text).map(|(settings, _)| settings)
 }
 
-/// Also returns the values that Prometheus would use, and that are skipped here. Skipping them
-/// admits no client that Prometheus would refuse.
+/// Like `read_web`, but also returns the values that Prometheus would use and that are skipped
+/// here. Skipping them admits no client that Prometheus would refuse.
 ///
 /// # Errors
 /// As for `read_web`.
@@ -226,7 +226,7 @@ fn tls(file: &Fields<'_>, folder: &Path, skipped: &mut Vec<String>) -> Option<Tl
     }
     let cipher_suites = cipher_suites(&fields, version_max, skipped);
     let hint = "this curve is not supported";
-    let curves = named(&fields, "curve_preferences", CURVES, hint, skipped);
+    let curves = look_up_names(&fields, "curve_preferences", CURVES, hint, skipped);
     let certificate = pem(&fields, "cert_file", "cert", folder);
     let key = pem(&fields, "key_file", "key", folder);
     for (name, found) in [("cert_file", &certificate), ("key_file", &key)] {
@@ -259,7 +259,7 @@ fn cipher_suites(
     let go_names = SUITES.map(|suite| name(&suite).replace("TLS13_", "TLS_"));
     let known = Vec::from_iter(SUITES.into_iter().zip(go_names.iter().map(String::as_str)));
     let hint = "only suites with ECDHE and an AEAD are supported";
-    let suites = named(fields, "cipher_suites", &known, hint, skipped);
+    let suites = look_up_names(fields, "cipher_suites", &known, hint, skipped);
     let are_all_tls13 = suites.iter().all(|suite| name(suite).starts_with("TLS13_"));
     if version_max == TlsVersion::Tls12 && !suites.is_empty() && are_all_tls13 {
         fields.refuse("cipher_suites", "`cipher_suites` has no suite for TLS 1.2");
@@ -281,7 +281,7 @@ fn pem(fields: &Fields<'_>, file: &str, inline: &str, folder: &Path) -> Option<P
 fn client_auth(fields: &Fields<'_>) -> ClientAuth {
     match fields.text("client_auth_type") {
         None | Some("") => ClientAuth::None,
-        Some(name) if UNVERIFIED.contains(&name) => {
+        Some(name) if UNVERIFIED_AUTH_TYPES.contains(&name) => {
             let message = format!(
                 "`{name}` asks for certificates and verifies none, so they prove nothing: \
                  give RequireAndVerifyClientCert or VerifyClientCertIfGiven"
@@ -306,9 +306,9 @@ fn version(fields: &Fields<'_>, name: &'static str) -> Option<TlsVersion> {
     fields.choice(name, VERSIONS)
 }
 
-/// Looks up each string of the list `name` in `known`, and reports unknown ones with `hint`.
-/// Those that only Go has are skipped, unless none would be left.
-fn named<T: Copy>(
+/// Looks up each string of the list `name` in `known`, and reports unknown ones with `hint`. Values
+/// that only Go supports are skipped, unless none would be left.
+fn look_up_names<T: Copy>(
     fields: &Fields<'_>,
     name: &str,
     known: &[(T, &str)],

@@ -16,18 +16,19 @@ use std::fmt;
 const DEPTH_MAX: usize = 500;
 /// The most spaces that are inserted to repair a document that Prometheus accepts but that is not
 /// strictly valid YAML.
-const BLANKS_MAX: usize = 1_000;
+const INSERTED_SPACES_MAX: usize = 1_000;
 /// The most bytes that are parsed in total while repairing a document that lacks spaces which YAML
 /// requires. The document is parsed again after each inserted space.
-const MENDING_BYTES_MAX: usize = 16 << 20;
-/// Anchors and aliases may copy this many bytes of text, and `COPIED_FACTOR` times the document.
+const REPAIR_BYTES_MAX: usize = 16 << 20;
+/// Anchors and aliases may copy this many bytes of text, plus `COPIED_FACTOR` times the size of the
+/// document.
 const COPIED_BYTES_FREE: usize = 256 << 10;
 const COPIED_FACTOR: usize = 256;
-/// The most bytes of text that they may copy, however long the document is.
+/// The most bytes of text that anchors and aliases may copy, however long the document is.
 const COPIED_BYTES_MAX: usize = 64 << 20;
 /// The number of keys from which a mapping gets a hash index. Smaller mappings are searched
 /// linearly.
-const KEYS_SEARCHED: usize = 16;
+const INDEXED_KEYS_MIN: usize = 16;
 
 /// Line and column, both from 1; 0 if unknown.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Default)]
@@ -97,7 +98,7 @@ impl Node {
 /// # Errors
 /// Fails at the first syntax error, duplicate key, unknown anchor or second document.
 pub fn parse(text: &str) -> Result<Node, (At, String)> {
-    parse_exactly(text).or_else(|problem| match with_missing_blanks(text) {
+    parse_exactly(text).or_else(|problem| match insert_missing_spaces(text) {
         Some(text) => parse_exactly(&text),
         None => Err(problem),
     })
@@ -106,9 +107,9 @@ pub fn parse(text: &str) -> Result<Node, (At, String)> {
 /// Inserts the spaces that YAML requires but Prometheus does not: before a comment that follows a
 /// bracket or quote, and before a continuation line of a quoted string. Returns `None` if no space
 /// is missing.
-fn with_missing_blanks(text: &str) -> Option<String> {
+fn insert_missing_spaces(text: &str) -> Option<String> {
     let mut mended = text.to_owned();
-    for _ in 0..(MENDING_BYTES_MAX / text.len().max(1)).min(BLANKS_MAX) {
+    for _ in 0..(REPAIR_BYTES_MAX / text.len().max(1)).min(INSERTED_SPACES_MAX) {
         let error = Parser::new_from_str(&mended).find_map(Result::err);
         let error = error.filter(|error| {
             matches!(
@@ -131,8 +132,8 @@ fn parse_exactly(text: &str) -> Result<Node, Problem> {
         let (event, span) = next.map_err(|error| not_yaml(&error, text))?;
         let at = At::from(span.start);
         match event {
-            Event::DocumentStart(..) => builder = Builder::new(text),
-            Event::DocumentEnd => {
+            Event::DocumentStart { .. } => builder = Builder::new(text),
+            Event::DocumentEnd { .. } => {
                 let root = builder.root.take();
                 let is_empty = root
                     .as_ref()
@@ -187,7 +188,7 @@ fn not_yaml(error: &ScanError, text: &str) -> Problem {
 }
 
 /// A node that has a YAML anchor (`&name`).
-struct Anchored {
+struct AnchoredNode {
     node: Node,
     size: Size,
 }
@@ -202,7 +203,7 @@ struct Size {
 }
 
 /// A list or mapping that is still being parsed.
-struct Open {
+struct OpenCollection {
     at: At,
     /// The id of its anchor, or 0.
     anchor: usize,
@@ -223,7 +224,7 @@ struct Mapping {
     /// Whether each entry came from `<<`. An explicit key may replace such an entry.
     is_merged: Vec<bool>,
     /// The index of each key in `entries`, built only once there are many keys.
-    places: AHashMap<String, usize>,
+    key_indexes: AHashMap<String, usize>,
     /// The key whose value comes next.
     key: Option<Key>,
 }
@@ -237,9 +238,9 @@ struct Key {
 /// Builds the tree of one document from the events of the parser.
 #[derive(Default)]
 struct Builder {
-    open: Vec<Open>,
+    open: Vec<OpenCollection>,
     /// The anchored nodes, by anchor id.
-    anchors: AHashMap<usize, Anchored>,
+    anchors: AHashMap<usize, AnchoredNode>,
     /// The number of nodes written in the document.
     nodes: usize,
     /// The number of nodes copied for anchors and aliases.
@@ -259,8 +260,14 @@ impl Builder {
 
     fn take(&mut self, event: Event<'_>, at: At) -> Result<(), Problem> {
         match event {
-            Event::Scalar(text, style, anchor, tag) => {
-                let is_plain = style == ScalarStyle::Plain;
+            Event::Scalar {
+                value: text,
+                style,
+                anchor_id: anchor,
+                tag,
+                ..
+            } => {
+                let is_plain = matches!(style, ScalarStyle::Plain { .. });
                 let value = scalar(&text, is_plain, tag.as_deref(), at)?;
                 let is_merge = is_plain && text == "<<" && tag.is_none();
                 let size = Size {
@@ -270,12 +277,16 @@ impl Builder {
                 };
                 self.add(Node { at, value }, size, anchor, is_merge)
             }
-            Event::SequenceStart(_, anchor, _) => self.begin(at, anchor, Content::List(Vec::new())),
-            Event::MappingStart(_, anchor, _) => {
-                self.begin(at, anchor, Content::Map(Mapping::default()))
+            Event::SequenceStart { anchor_id, .. } => {
+                self.begin(at, anchor_id, Content::List(Vec::new()))
             }
-            Event::SequenceEnd | Event::MappingEnd => self.end(),
-            Event::Alias(anchor) => {
+            Event::MappingStart {
+                anchor_id: anchor, ..
+            } => self.begin(at, anchor, Content::Map(Mapping::default())),
+            Event::SequenceEnd { .. } | Event::MappingEnd { .. } => self.end(),
+            Event::Alias {
+                anchor_id: anchor, ..
+            } => {
                 let Some(size) = self.anchors.get(&anchor).map(|anchored| anchored.size) else {
                     return Err(problem(at, "an anchor is used inside what it names"));
                 };
@@ -288,7 +299,7 @@ impl Builder {
     }
 
     fn begin(&mut self, at: At, anchor: usize, content: Content) -> Result<(), Problem> {
-        self.open.push(Open {
+        self.open.push(OpenCollection {
             at,
             anchor,
             size: Size::default(),
@@ -326,7 +337,7 @@ impl Builder {
         if anchor != 0 {
             self.check_copies(node.at, size)?;
             let node = node.clone();
-            self.anchors.insert(anchor, Anchored { node, size });
+            self.anchors.insert(anchor, AnchoredNode { node, size });
         }
         let Some(open) = self.open.last_mut() else {
             self.root = Some(node);
@@ -378,9 +389,10 @@ impl Builder {
 
 /// The largest fraction of `nodes` that may be copies made for anchors and aliases.
 fn copied_share_max(nodes: usize) -> f64 {
-    const ALL_UP_TO: f64 = 400_000.0;
-    const FEW_FROM: f64 = 4_000_000.0;
-    let more = (nodes as f64 - ALL_UP_TO) / (FEW_FROM - ALL_UP_TO);
+    const SMALL_DOCUMENT_NODES: f64 = 400_000.0;
+    const LARGE_DOCUMENT_NODES: f64 = 4_000_000.0;
+    let more =
+        (nodes as f64 - SMALL_DOCUMENT_NODES) / (LARGE_DOCUMENT_NODES - SMALL_DOCUMENT_NODES);
     0.99 - 0.89 * more.clamp(0.0, 1.0)
 }
 
@@ -419,27 +431,27 @@ fn key(node: Node, is_merge: bool) -> Result<Key, Problem> {
 }
 
 impl Mapping {
-    fn place(&self, key: &str) -> Option<usize> {
-        if self.places.is_empty() {
+    fn index_of(&self, key: &str) -> Option<usize> {
+        if self.key_indexes.is_empty() {
             return self.entries.iter().position(|entry| entry.key == key);
         }
-        self.places.get(key).copied()
+        self.key_indexes.get(key).copied()
     }
 
     /// Adds an explicit key, as opposed to one merged with `<<`.
     fn put(&mut self, key: Key, node: Node) -> Result<(), Problem> {
-        match self.place(&key.text) {
-            Some(place) if !self.is_merged[place] => {
+        match self.index_of(&key.text) {
+            Some(index) if !self.is_merged[index] => {
                 let message = format!("duplicate mapping key: {}", key.text);
                 Err(problem(key.at, message))
             }
-            place => {
+            index => {
                 let entry = Entry {
                     key: key.text,
                     key_at: key.at,
                     node,
                 };
-                self.set(place, entry, false);
+                self.set(index, entry, false);
                 Ok(())
             }
         }
@@ -452,7 +464,7 @@ impl Mapping {
         match node.value {
             Value::Map(entries) => {
                 for entry in entries {
-                    self.set(self.place(&entry.key), entry, true);
+                    self.set(self.index_of(&entry.key), entry, true);
                 }
                 Ok(())
             }
@@ -469,19 +481,19 @@ impl Mapping {
         }
     }
 
-    fn set(&mut self, place: Option<usize>, entry: Entry, is_merged: bool) {
-        if let Some(place) = place {
-            self.entries[place] = entry;
-            self.is_merged[place] = is_merged;
+    fn set(&mut self, index: Option<usize>, entry: Entry, is_merged: bool) {
+        if let Some(index) = index {
+            self.entries[index] = entry;
+            self.is_merged[index] = is_merged;
             return;
         }
-        let place = self.entries.len();
-        if place == KEYS_SEARCHED {
+        let index = self.entries.len();
+        if index == INDEXED_KEYS_MIN {
             let keys = self.entries.iter().map(|entry| entry.key.clone());
-            self.places = keys.zip(0..).collect();
+            self.key_indexes = keys.zip(0..).collect();
         }
-        if place >= KEYS_SEARCHED {
-            self.places.insert(entry.key.clone(), place);
+        if index >= INDEXED_KEYS_MIN {
+            self.key_indexes.insert(entry.key.clone(), index);
         }
         self.entries.push(entry);
         self.is_merged.push(is_merged);

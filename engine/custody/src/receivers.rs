@@ -1,7 +1,7 @@
-//! Tells which receivers are down or behind, here or on another node.
+//! Derives from the state of the send queues which receivers are down or have a backlog.
 
 use crate::effects::ShardState;
-use crate::protocol::split_lacking;
+use crate::protocol::split_entry;
 use ringscrape_config::Destination;
 use ringscrape_remote_write::LastAnswer;
 use ringscrape_remote_write::internal::QueueState;
@@ -9,110 +9,153 @@ use std::collections::{BTreeMap, BTreeSet};
 
 /// A receiver that has failed for this long counts as down.
 const DOWN_AFTER_MS: i64 = 2_000;
-/// An older response says nothing: its queue may have paused until a fence opens. A shorter time
-/// would not outlast a `Retry-After` of a minute.
-const OUTDATED_AFTER_MS: i64 = 100_000;
-/// An endpoint with less lag is not behind.
-pub(crate) const USUAL_LAG_MS: i64 = 10_000;
-/// A target is first scraped within this time, since longer intervals would leave gaps in queries.
-const FIRST_SAMPLE_MS: i64 = 5 * 60_000;
+/// A failed response that is older than this is ignored, because its queue may have made no request
+/// since while it waits at a fence. The time must outlast a `Retry-After` of a minute.
+const RESPONSE_OUTDATED_AFTER_MS: i64 = 100_000;
+/// An endpoint that lags by less than this does not count as having a backlog.
+pub(crate) const NORMAL_LAG_MS_MAX: i64 = 10_000;
+/// Every target is assumed to be scraped within this time, since longer intervals would leave gaps
+/// in queries.
+const FIRST_SAMPLE_MS_MAX: i64 = 5 * 60_000;
 
-fn is_outage(answer: &LastAnswer) -> bool {
-    matches!(answer.status, 0 | 401..=405 | 500..)
+fn is_outage(response: &LastAnswer) -> bool {
+    matches!(response.status, 0 | 401..=405 | 500..)
 }
 
-fn is_retried(answer: &LastAnswer) -> bool {
-    is_outage(answer) || answer.status == 429
+fn is_retried(response: &LastAnswer) -> bool {
+    is_outage(response) || response.status == 429
 }
 
-/// Whether the receiver has told the queue to try again later: in its latest response, or since
-/// `since_ms` in one for some tenant.
-pub(crate) fn is_put_off(queue: &QueueState, since_ms: i64) -> bool {
-    let recent = queue.error.iter().filter(|one| one.at_ms > since_ms);
-    (recent.chain(&queue.answer)).any(|one| matches!(one.status, 429 | 500..))
+/// Whether the receiver has responded with 429 or 5xx: in the queue's latest response, or to any
+/// tenant since `since_ms`.
+pub(crate) fn is_throttled(queue: &QueueState, since_ms: i64) -> bool {
+    let recent = queue
+        .error
+        .iter()
+        .filter(|response| response.at_ms > since_ms);
+    recent
+        .chain(&queue.response)
+        .any(|response| matches!(response.status, 429 | 500..))
 }
 
-/// Whether an endpoint is behind, or its receiver has been down since `since_ms`.
-pub(crate) fn has_trouble(shards: &[ShardState], since_ms: i64) -> bool {
-    let mut errors = (shards.iter().flat_map(|one| &one.endpoints)).flat_map(|it| &it.error);
-    errors.any(|one| is_retried(one) && one.at_ms > since_ms.max(one.since_ms + DOWN_AFTER_MS - 1))
-        || shards.iter().any(|one| !one.behind.is_empty())
+/// Whether some endpoint lags, or its receiver has counted as down at some time after `since_ms`.
+pub(crate) fn has_backlog_signs(shards: &[ShardState], since_ms: i64) -> bool {
+    let mut errors = shards
+        .iter()
+        .flat_map(|shard| &shard.endpoints)
+        .flat_map(|state| &state.error);
+    errors.any(|response| {
+        is_retried(response) && response.at_ms > since_ms.max(response.since_ms + DOWN_AFTER_MS - 1)
+    }) || shards.iter().any(|shard| !shard.lagging.is_empty())
 }
 
-/// Whether an endpoint or a tenant may have taken none of the samples since `since_ms`.
-pub(crate) fn has_unsent_start(shards: &[ShardState], since_ms: i64, now_ms: i64) -> bool {
-    let mut parts = shards.iter().flat_map(|one| &one.endpoints);
-    let is_new = now_ms < since_ms + FIRST_SAMPLE_MS;
-    parts.any(|one| one.stats.samples_sent == 0 && (is_new || !one.is_drained))
-        || shards.iter().any(|one| one.awaits_first_success)
+/// Whether some endpoint or tenant may not have accepted any of the samples scraped since
+/// `since_ms`.
+pub(crate) fn has_unsent_first_samples(shards: &[ShardState], since_ms: i64, now_ms: i64) -> bool {
+    let mut queues = shards.iter().flat_map(|shard| &shard.endpoints);
+    let is_new = now_ms < since_ms + FIRST_SAMPLE_MS_MAX;
+    queues.any(|state| state.stats.samples_sent == 0 && (is_new || !state.is_drained))
+        || shards.iter().any(|shard| shard.awaits_first_success)
 }
 
-/// The latest response on any shard, for each endpoint that has a shard with `is_chosen`.
-fn latest<'a>(
-    parts: impl Iterator<Item = &'a QueueState> + Clone,
+/// The latest response across all shards, for each endpoint that has a queue which `is_chosen`
+/// accepts.
+fn latest_responses<'a>(
+    queues: impl Iterator<Item = &'a QueueState> + Clone,
     is_chosen: impl Fn(&QueueState) -> bool,
 ) -> BTreeMap<&'a str, Option<&'a LastAnswer>> {
-    let chosen = parts.clone().filter(|part| is_chosen(part));
-    let mut latest = BTreeMap::from_iter(chosen.map(|part| (part.identity.as_str(), None)));
-    for part in parts {
-        if let Some(known) = latest.get_mut(part.identity.as_str()) {
-            let both = [*known, part.answer.as_ref()].into_iter().flatten();
-            *known = both.max_by_key(|answer| answer.at_ms);
+    let chosen = queues.clone().filter(|queue| is_chosen(queue));
+    let mut latest_responses =
+        BTreeMap::from_iter(chosen.map(|queue| (queue.identity.as_str(), None)));
+    for queue in queues {
+        if let Some(known) = latest_responses.get_mut(queue.identity.as_str()) {
+            let both = [*known, queue.response.as_ref()].into_iter().flatten();
+            *known = both.max_by_key(|response| response.at_ms);
         }
     }
-    latest
+    latest_responses
 }
 
-/// Whether there are unsent samples, and all are for receivers that are down. `parts` has each
-/// shard's figures of each endpoint.
-pub fn is_waiting_futile(parts: &[QueueState], now_ms: i64) -> bool {
-    let is_down = |one: &LastAnswer| is_outage(one) && now_ms - one.since_ms >= DOWN_AFTER_MS;
-    let lacking = latest(parts.iter(), |part| !part.is_drained);
-    !lacking.is_empty() && lacking.values().all(|answer| answer.is_some_and(is_down))
+/// Whether there are unsent samples, and all of them are for receivers that are down. `queues` has
+/// one item for each shard and endpoint.
+pub fn is_backlog_unsendable(queues: &[QueueState], now_ms: i64) -> bool {
+    let is_down =
+        |response: &LastAnswer| is_outage(response) && now_ms - response.since_ms >= DOWN_AFTER_MS;
+    let unacknowledged = latest_responses(queues.iter(), |queue| !queue.is_drained);
+    !unacknowledged.is_empty()
+        && unacknowledged
+            .values()
+            .all(|response| response.is_some_and(is_down))
 }
 
 /// The endpoints and tenants to which new samples cannot be sent yet, because requests fail or
-/// older samples go first. Unless it `goes_by_tenant`, one tenant's failure counts for all.
-pub(crate) fn behind(shards: &[ShardState], goes_by_tenant: bool, now_ms: i64) -> Vec<String> {
-    let mut behind = Vec::from_iter(shards.iter().flat_map(|one| one.behind.iter().cloned()));
-    // The latest response also speaks for the tenants that have had no request from this node. But
-    // if all new samples are held back, only those that are behind make requests.
-    let parts = shards.iter().flat_map(|one| &one.endpoints);
-    let mut failing = latest(parts, |part| part.stats.batches_pending > 0);
-    let is_failure = |one: &LastAnswer| is_retried(one) && one.at_ms > now_ms - OUTDATED_AFTER_MS;
-    failing.retain(|_, answer| answer.is_some_and(is_failure));
-    for entry in behind.iter().filter(|_| goes_by_tenant) {
-        failing.remove(split_lacking(entry).0);
+/// older samples go first. Unless `opens_per_tenant` is set, one tenant's failure blocks its whole
+/// endpoint.
+pub(crate) fn blocked_entries(
+    shards: &[ShardState],
+    opens_per_tenant: bool,
+    now_ms: i64,
+) -> Vec<String> {
+    let mut blocked_entries = Vec::from_iter(
+        shards
+            .iter()
+            .flat_map(|shard| shard.lagging.iter().cloned()),
+    );
+    // An endpoint's latest failure is assumed to apply also to the tenants for which this node has
+    // made no request. That can be too strict: if a fence holds back all new samples, only the
+    // lagging tenants make requests.
+    let queues = shards.iter().flat_map(|shard| &shard.endpoints);
+    let mut failing = latest_responses(queues, |queue| queue.stats.batches_pending > 0);
+    let is_failure = |response: &LastAnswer| {
+        is_retried(response) && response.at_ms > now_ms - RESPONSE_OUTDATED_AFTER_MS
+    };
+    failing.retain(|_, response| response.is_some_and(is_failure));
+    for entry in blocked_entries.iter().filter(|_| opens_per_tenant) {
+        failing.remove(split_entry(entry).0);
     }
-    behind.extend(failing.into_keys().map(str::to_owned));
-    behind
+    blocked_entries.extend(failing.into_keys().map(str::to_owned));
+    blocked_entries
 }
 
-/// Translates another node's lists of endpoints with unsent samples, by adding every identity that
-/// those endpoints have or had here. `theirs` are that node's endpoints, if they differ. Former
-/// identities count on both sides, because a reload may come between two questions, and reaches the
-/// shards later than custody.
-pub(crate) fn add_own_identities<'a>(
+/// Extends another node's lists of endpoints with unsent samples, by adding every identity that
+/// those endpoints have or had on this node. `remote` has the other node's endpoints whose
+/// identities may differ. Former identities count on both sides, because a reload may happen
+/// between two requests, and reaches the shards later than it reaches `Custody`.
+pub(crate) fn add_local_identities<'a>(
     lists: impl Iterator<Item = &'a mut Vec<String>>,
-    theirs: &[Destination],
-    own: &[Destination],
+    remote: &[Destination],
+    local: &[Destination],
 ) {
-    let pairs = theirs.iter().zip(Destination::successors(theirs, own));
-    let pairs = Vec::from_iter(pairs.filter_map(|(it, at)| Some((it, &own[at?]))));
-    let former = (pairs.iter()).flat_map(|(it, own)| it.identities().map(move |name| (name, *own)));
-    let present = own.iter().map(|one| (one.identity(), one));
-    let of_peer = pairs.iter().map(|(it, own)| (it.identity(), *own));
-    // Of equal identities, the later one counts.
+    let pairs = remote.iter().zip(Destination::successors(remote, local));
+    let pairs =
+        Vec::from_iter(pairs.filter_map(|(destination, at)| Some((destination, &local[at?]))));
+    let former = pairs.iter().flat_map(|(destination, other_destination)| {
+        destination
+            .identities()
+            .map(move |name| (name, *other_destination))
+    });
+    let present = local
+        .iter()
+        .map(|destination| (destination.identity(), destination));
+    let of_peer = pairs
+        .iter()
+        .map(|(destination, other_destination)| (destination.identity(), *other_destination));
+    // If an identity occurs twice, the later item of this chain wins.
     let by_identity = BTreeMap::from_iter(former.chain(present).chain(of_peer));
-    // Named endpoints with one URL share that as a former identity, and must not wait together.
+    // Named endpoints with the same URL share that URL as a former identity. Shared identities are
+    // not added, or these endpoints would wait for each other's backlogs.
     let mut users = BTreeMap::<&str, usize>::new();
-    (own.iter().flat_map(Destination::identities))
-        .for_each(|it| *users.entry(it).or_default() += 1);
+    local
+        .iter()
+        .flat_map(Destination::identities)
+        .for_each(|identity| *users.entry(identity).or_default() += 1);
     for entries in lists {
         let mut all = BTreeSet::from_iter(entries.iter().cloned());
-        for (identity, tenant) in entries.iter().map(|entry| split_lacking(entry)) {
-            if let Some(one) = by_identity.get(identity) {
-                let names = (one.identities()).filter(|it| *it == one.identity() || users[it] == 1);
+        for (identity, tenant) in entries.iter().map(|entry| split_entry(entry)) {
+            if let Some(destination) = by_identity.get(identity) {
+                let names = destination
+                    .identities()
+                    .filter(|identity| *identity == destination.identity() || users[identity] == 1);
                 all.extend(names.map(|name| [name, tenant].concat()));
             }
         }
@@ -128,7 +171,7 @@ mod tests {
     fn the_success_of_one_tenant_does_not_end_the_wait_of_another() {
         let mut endpoint = QueueState {
             identity: "e".to_owned(),
-            answer: Some(LastAnswer {
+            response: Some(LastAnswer {
                 status: 204,
                 text: "".into(),
                 since_ms: 0,
@@ -139,17 +182,17 @@ mod tests {
         endpoint.stats.batches_pending = 1;
         let failing = vec!["e\0failing".to_owned()];
         let shard = ShardState {
-            behind: failing.clone(),
+            lagging: failing.clone(),
             awaits_first_success: false,
             endpoints: vec![endpoint],
         };
-        assert_eq!(behind(&[shard], false, 0), failing);
+        assert_eq!(blocked_entries(&[shard], false, 0), failing);
     }
 
     #[test]
     fn a_failed_request_that_is_not_repeated_keeps_no_fence_closed() {
         let mut endpoint = QueueState {
-            answer: Some(LastAnswer {
+            response: Some(LastAnswer {
                 status: 429,
                 text: "".into(),
                 since_ms: 0,
@@ -159,11 +202,12 @@ mod tests {
         };
         endpoint.stats.batches_pending = 1;
         let shards = [ShardState {
-            behind: Vec::new(),
+            lagging: Vec::new(),
             awaits_first_success: false,
             endpoints: vec![endpoint],
         }];
-        let counts = [1_000, 65_000, 600_000].map(|now_ms| behind(&shards, false, now_ms).len());
+        let counts =
+            [1_000, 65_000, 600_000].map(|now_ms| blocked_entries(&shards, false, now_ms).len());
         assert_eq!(counts, [1, 1, 0]);
     }
 
@@ -172,7 +216,7 @@ mod tests {
         let endpoint = |status: u16, since_ms, is_drained| QueueState {
             identity: status.to_string(),
             is_drained,
-            answer: Some(LastAnswer {
+            response: Some(LastAnswer {
                 status,
                 text: "".into(),
                 since_ms,
@@ -187,28 +231,28 @@ mod tests {
             (endpoint(429, 0, false), false),
             (endpoint(503, 4_000, false), false),
         ] {
-            let parts = [endpoint(0, 0, false), other];
-            assert_eq!(is_waiting_futile(&parts, 5_000), is_futile);
+            let queues = [endpoint(0, 0, false), other];
+            assert_eq!(is_backlog_unsendable(&queues, 5_000), is_futile);
         }
     }
 
     #[test]
-    fn a_reload_of_either_node_hides_no_lacking_endpoint() {
+    fn a_reload_of_either_node_hides_no_endpoint_with_a_backlog() {
         let [old, new] = ["old", "new"].map(|name| {
             let text = format!("remote_write: [{{name: {name}, url: 'http://127.0.0.1/'}}]");
             let config = ringscrape_config::Config::parse("/r.yml".as_ref(), &text, &|_| None);
-            config.unwrap().remote_write
+            config.unwrap().endpoints()
         });
         let mut reloaded = new.clone();
-        Destination::pass_on(&Destination::of_all(&old), &mut reloaded);
-        for (lacking, theirs, own, expected) in [
+        Destination::assign_identities(&Destination::of_all(&old), &mut reloaded);
+        for (unacknowledged, remote, local, expected) in [
             ("old", &reloaded[..], &new, "new"),
             ("new", &[], &reloaded, "old"),
         ] {
-            let mut entries = vec![lacking.to_owned()];
-            let [theirs, own] = [theirs, own].map(Destination::of_all);
-            add_own_identities([&mut entries].into_iter(), &theirs, &own);
-            assert!(entries.iter().any(|it| it == expected), "{entries:?}");
+            let mut entries = vec![unacknowledged.to_owned()];
+            let [remote, local] = [remote, local].map(Destination::of_all);
+            add_local_identities([&mut entries].into_iter(), &remote, &local);
+            assert!(entries.iter().any(|entry| entry == expected), "{entries:?}");
         }
     }
 }

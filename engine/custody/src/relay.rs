@@ -1,107 +1,121 @@
-//! Tracks whether a receiver answers this node, and which peer relays while it does not.
+//! Tracks whether this node can reach a receiver, and which peer relays its requests while it
+//! cannot.
+//!
+//! A *probe* is a direct request without samples, which tests whether the receiver can be reached.
 
 use ringscrape_cluster::fitness::ReceiverReport;
-use ringscrape_config::{Endpoint, endpoint_hash};
+use ringscrape_config::{EndpointConfig, hash_endpoint};
 use ringscrape_remote_write::SendResult;
 use ringscrape_remote_write::internal::{Action, decide};
 use std::sync::Arc;
 
-/// A receiver may answer empty requests and still fail real ones, as when large packets are lost.
-/// After this many such probes in a row, none is sent for `PROBE_PAUSE_MS`.
+/// A receiver may accept probes, which are empty, and still fail real requests, as when large
+/// packets are lost. After this many misleading probes in a row, probing pauses for
+/// `PROBE_PAUSE_MS`.
 const MISLEADING_PROBES_MAX: u32 = 2;
 const PROBE_PAUSE_MS: u64 = 120_000;
 
-/// The way to one receiver. Every request consults it, so it is kept apart from
-/// [`Custody`](crate::Custody). Its times are monotonic.
+/// How this node reaches one receiver: directly, or through a peer. Every request reads this state,
+/// so it is kept apart from [`Custody`](crate::Custody). Its times are monotonic.
 #[derive(Debug, Default)]
-pub struct Way {
-    hash: u64,
+pub struct ReceiverPath {
+    endpoint_hash: u64,
     has_tenants: bool,
-    stage: Stage,
+    state: PathState,
     /// Whether the latest failure may concern only one tenant, or only probes, which name no
     /// tenant.
-    may_be_partial: bool,
-    /// Whether the latest answer was a 429 that concerns all samples.
-    is_limited: bool,
-    worked_ms: Option<u64>,
-    /// When a request last failed, if only for one tenant or for a rate limit.
-    failed_ms: Option<u64>,
-    /// The number of probes that have ended a failure since the last real request succeeded.
+    may_be_partial_failure: bool,
+    /// Whether the latest response was a 429 that concerns all samples.
+    is_rate_limited: bool,
+    /// When a direct request last reached the receiver.
+    last_success_ms: Option<u64>,
+    /// When a request last had to be retried, even if only for one tenant or because of a rate
+    /// limit.
+    last_failure_ms: Option<u64>,
+    /// How many times a probe has ended the failing state since a real request last succeeded.
     unconfirmed_probes: u32,
 }
 
 #[derive(Debug, Default, PartialEq)]
-enum Stage {
+enum PathState {
     #[default]
     Direct,
     /// Every direct request has failed since this time.
     Failing(u64),
-    /// The same, and this peer posts the requests.
+    /// Every direct request has failed since this time, and the named peer relays the requests.
     Relayed(u64, Arc<str>),
 }
 
-impl Way {
-    /// A direct way that has not been tried.
-    pub fn to(endpoint: &Endpoint) -> Self {
+impl ReceiverPath {
+    /// Starts with direct requests to the endpoint's receiver.
+    pub fn new(endpoint: &EndpointConfig) -> Self {
         Self {
-            hash: endpoint_hash(endpoint),
-            has_tenants: endpoint.routing().tenants.is_some(),
+            endpoint_hash: hash_endpoint(endpoint),
+            has_tenants: endpoint.routing.tenants.is_some(),
             ..Self::default()
         }
     }
 
     fn failing_since_ms(&self) -> Option<u64> {
-        match self.stage {
-            Stage::Direct => None,
-            Stage::Failing(since_ms) | Stage::Relayed(since_ms, _) => Some(since_ms),
+        match self.state {
+            PathState::Direct => None,
+            PathState::Failing(since_ms) | PathState::Relayed(since_ms, _) => Some(since_ms),
         }
     }
 
-    /// The peer that posts the requests.
-    pub fn through(&self) -> Option<Arc<str>> {
-        match &self.stage {
-            Stage::Relayed(_, peer) => Some(peer.clone()),
+    /// The peer that relays the requests, if any.
+    pub fn relay_peer(&self) -> Option<Arc<str>> {
+        match &self.state {
+            PathState::Relayed(_, peer) => Some(peer.clone()),
             _ => None,
         }
     }
 
-    /// See [`Custody::set_unreached`](crate::Custody::set_unreached).
-    pub fn is_unreached(&self) -> bool {
-        matches!(self.stage, Stage::Failing(_)) && !self.may_be_partial || self.is_limited
+    /// Whether no samples get through: direct requests fail for all tenants and no peer relays
+    /// them, or the receiver limits the rate of the whole endpoint.
+    pub fn is_unreachable(&self) -> bool {
+        matches!(self.state, PathState::Failing(_)) && !self.may_be_partial_failure
+            || self.is_rate_limited
     }
 
     /// Whether a request has had to be repeated within this time.
     pub fn has_failed_within(&self, time_ms: u64, now_ms: u64) -> bool {
-        self.failed_ms.is_some_and(|at_ms| now_ms < at_ms + time_ms)
+        self.last_failure_ms
+            .is_some_and(|at_ms| now_ms < at_ms + time_ms)
     }
 
-    /// What the health checks compare with the peers' ways.
+    /// The state of this path, which the health checks compare with that of the peers.
     pub fn report(&self, now_ms: u64) -> ReceiverReport {
         let ms_since = |at_ms| now_ms.saturating_sub(at_ms);
         ReceiverReport {
-            hash: self.hash,
+            hash: self.endpoint_hash,
             failing_ms: self.failing_since_ms().map(ms_since),
-            worked_ms_ago: self.worked_ms.map(ms_since),
+            worked_ms_ago: self.last_success_ms.map(ms_since),
         }
     }
 
-    /// Whether a request without samples would tell anything.
+    /// Whether a probe is worth sending. It is not for a while after several probes have succeeded
+    /// although real requests failed.
     pub fn may_probe(&self, now_ms: u64) -> bool {
-        let is_paused = |worked_ms| now_ms < worked_ms + PROBE_PAUSE_MS;
-        self.unconfirmed_probes < MISLEADING_PROBES_MAX || !self.worked_ms.is_some_and(is_paused)
+        let is_paused = |last_success_ms| now_ms < last_success_ms + PROBE_PAUSE_MS;
+        self.unconfirmed_probes < MISLEADING_PROBES_MAX
+            || !self.last_success_ms.is_some_and(is_paused)
     }
 
-    /// Sends through `peer` while direct requests fail. Returns whether relaying begins with that.
-    pub fn send_through(&mut self, peer: Option<Arc<str>>) -> bool {
-        let begins = matches!(self.stage, Stage::Failing(_)) && peer.is_some();
+    /// Sets the peer that relays requests for as long as direct ones fail. Returns whether this
+    /// starts relaying.
+    pub fn set_relay_peer(&mut self, peer: Option<Arc<str>>) -> bool {
+        let begins = matches!(self.state, PathState::Failing(_)) && peer.is_some();
         if let Some(since_ms) = self.failing_since_ms() {
-            self.stage = peer.map_or(Stage::Failing(since_ms), |it| Stage::Relayed(since_ms, it));
+            self.state = peer.map_or(PathState::Failing(since_ms), |peer| {
+                PathState::Relayed(since_ms, peer)
+            });
         }
         begins
     }
 
-    /// Takes the result of a direct request. Returns whether relaying ends with that.
-    pub fn note(
+    /// Records the result of a direct request. Returns whether this ends relaying.
+    pub fn record_result(
         &mut self,
         result: &SendResult,
         is_probe: bool,
@@ -110,31 +124,32 @@ impl Way {
     ) -> bool {
         let action = decide(result, true);
         let is_retried = matches!(action, Action::Retry { .. } | Action::ConfigFault);
-        self.failed_ms = is_retried.then_some(now_ms).or(self.failed_ms);
-        self.is_limited =
+        self.last_failure_ms = is_retried.then_some(now_ms).or(self.last_failure_ms);
+        self.is_rate_limited =
             !self.has_tenants && matches!(result, SendResult::Status { code: 429, .. });
         let is_reached = match result {
             SendResult::Status { code: 429, .. } => true,
-            // One tenant's wrong credentials say nothing about this node's way to the receiver.
+            // One tenant's wrong credentials do not mean that this node cannot reach the receiver.
             SendResult::Status { code: ..500, .. } if self.has_tenants => true,
             _ => !is_retried,
         };
         if is_reached {
-            let before = std::mem::take(&mut self.stage);
-            let is_doubtful = before != Stage::Direct && !self.may_be_partial;
+            let before = std::mem::take(&mut self.state);
+            let is_doubtful = before != PathState::Direct && !self.may_be_partial_failure;
             self.unconfirmed_probes = match is_probe {
                 true => self.unconfirmed_probes + u32::from(is_doubtful),
                 false => 0,
             };
-            self.worked_ms = Some(now_ms);
-            return matches!(before, Stage::Relayed(..));
-        } else if self.worked_ms <= Some(began_ms) {
-            // A receiver may answer 500 to a request without a tenant, but not that it is down.
+            self.last_success_ms = Some(now_ms);
+            return matches!(before, PathState::Relayed(..));
+        } else if self.last_success_ms <= Some(began_ms) {
+            // A probe names no tenant, which alone may cause a status of up to 500. A higher status
+            // in response to a probe means that the receiver is down for all tenants.
             let is_partial =
                 matches!(result, SendResult::Status { code, .. } if !is_probe || *code <= 500);
-            self.may_be_partial = self.has_tenants && is_partial;
-            if self.stage == Stage::Direct {
-                self.stage = Stage::Failing(began_ms);
+            self.may_be_partial_failure = self.has_tenants && is_partial;
+            if self.state == PathState::Direct {
+                self.state = PathState::Failing(began_ms);
             }
         }
         false
@@ -147,7 +162,7 @@ mod tests {
 
     #[test]
     fn probes_pause_while_they_succeed_and_real_requests_fail() {
-        let mut way = Way::default();
+        let mut path = ReceiverPath::default();
         let success = SendResult::Status {
             code: 204,
             retry_after_ms: None,
@@ -155,14 +170,14 @@ mod tests {
             written: None,
         };
         for _ in 0..MISLEADING_PROBES_MAX {
-            way.note(&SendResult::TimedOut, false, 0, 0);
-            assert!(way.is_unreached() && way.send_through(Some("peer".into())));
-            assert!(way.may_probe(0));
-            assert!(way.note(&success, true, 0, 0));
+            path.record_result(&SendResult::TimedOut, false, 0, 0);
+            assert!(path.is_unreachable() && path.set_relay_peer(Some("peer".into())));
+            assert!(path.may_probe(0));
+            assert!(path.record_result(&success, true, 0, 0));
         }
-        assert!(!way.may_probe(0));
-        assert!(way.may_probe(PROBE_PAUSE_MS));
-        way.note(&success, false, 0, 0);
-        assert!(way.may_probe(0));
+        assert!(!path.may_probe(0));
+        assert!(path.may_probe(PROBE_PAUSE_MS));
+        path.record_result(&success, false, 0, 0);
+        assert!(path.may_probe(0));
     }
 }

@@ -1,26 +1,28 @@
-//! Carries an endpoint's relabelling along with a log, so that a node with other rules can send it.
+//! Carries an endpoint's relabelling rules along with a WAL, so that a node with other rules can
+//! send it.
 //!
-//! Aggregation, downsampling and the division among URLs need not be carried: records state them.
+//! Aggregation, downsampling and the division among URLs need not be carried, because the WAL's
+//! records already contain those decisions.
 
-use ringscrape_config::Endpoint;
+use ringscrape_config::EndpointConfig;
 use ringscrape_model::labels::Labels;
 use ringscrape_model::names::Validation;
 use ringscrape_model::relabel::{Action, Extension, ExtraAction, RuleConfig, Rules};
 use ringscrape_model::selector::Selector;
 use serde::{Deserialize, Serialize};
 
-/// The settings by which the writer of a log would have made series of it.
+/// The endpoint settings with which a WAL's writer would have turned its records into series.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
-pub(crate) struct Carried {
+pub(crate) struct CarriedRules {
     external_labels: Vec<(String, String)>,
-    pub(crate) rules: Vec<Rule>,
+    pub(crate) rules: Vec<RelabelRule>,
     has_legacy_names: bool,
     sends_native_histograms: bool,
 }
 
 /// One entry of `write_relabel_configs`.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
-pub(crate) struct Rule {
+pub(crate) struct RelabelRule {
     action: String,
     source_labels: Option<Vec<String>>,
     separator: String,
@@ -34,25 +36,31 @@ pub(crate) struct Rule {
     labels: Vec<(String, String)>,
 }
 
-impl Rule {
-    fn of((config, more): (&RuleConfig, &Extension)) -> Self {
+impl RelabelRule {
+    fn from_config(config: &RuleConfig, extension: &Extension) -> Self {
         Self {
-            action: more.action_name(config).to_owned(),
+            action: extension.action_name(config).to_owned(),
             source_labels: config.source_labels.clone(),
             separator: config.separator.clone(),
             regex: config.regex.clone(),
             modulus: config.modulus,
             target_label: config.target_label.clone(),
             replacement: config.replacement.clone(),
-            condition: Vec::from_iter(more.condition.iter().map(|it| it.as_str().to_owned())),
-            is_vmagent: more.is_vmagent,
-            pattern: more.pattern.clone(),
-            labels: more.labels.clone(),
+            condition: Vec::from_iter(
+                extension
+                    .condition
+                    .iter()
+                    .map(|selector| selector.as_str().to_owned()),
+            ),
+            is_vmagent: extension.is_vmagent,
+            pattern: extension.pattern.clone(),
+            labels: extension.labels.clone(),
         }
     }
 
     fn action(&self) -> Option<Action> {
-        Action::parse(&self.action).or(ExtraAction::parse(&self.action).map(ExtraAction::nearest))
+        Action::parse(&self.action)
+            .or(ExtraAction::parse(&self.action).map(ExtraAction::closest_prometheus_action))
     }
 
     fn parse(self) -> Option<(RuleConfig, Extension)> {
@@ -65,56 +73,72 @@ impl Rule {
             target_label: self.target_label,
             replacement: self.replacement,
         };
-        let more = Extension {
-            condition: Option::from_iter(self.condition.iter().map(|it| Selector::parse(it).ok()))?,
+        let extension = Extension {
+            condition: Option::from_iter(
+                self.condition.iter().map(|text| Selector::parse(text).ok()),
+            )?,
             action: ExtraAction::parse(&self.action),
             is_vmagent: self.is_vmagent,
             pattern: self.pattern,
             labels: self.labels,
         };
-        Some((config, more))
+        Some((config, extension))
     }
 }
 
-impl Carried {
-    pub(crate) fn of(endpoint: &Endpoint) -> Self {
-        let (rules, labels) = (&endpoint.write_relabel_configs, &endpoint.external_labels);
+impl CarriedRules {
+    pub(crate) fn from_endpoint(endpoint: &EndpointConfig) -> Self {
+        let rules = &endpoint.write_relabel_configs;
+        let labels = &endpoint.external_labels;
         Self {
-            external_labels: Vec::from_iter(labels.iter().map(|(a, b)| (a.into(), b.into()))),
-            rules: Vec::from_iter(rules.configs().zip(rules.extensions()).map(Rule::of)),
+            external_labels: Vec::from_iter(
+                labels
+                    .iter()
+                    .map(|(name, value)| (name.into(), value.into())),
+            ),
+            rules: Vec::from_iter(
+                rules
+                    .configs()
+                    .zip(rules.extensions())
+                    .map(|(config, extension)| RelabelRule::from_config(config, extension)),
+            ),
             has_legacy_names: rules.validation() == Validation::Legacy,
             sends_native_histograms: endpoint.send_native_histograms,
         }
     }
 
-    /// `endpoint` with exactly these settings, unless this release cannot compile them.
-    pub(crate) fn put_into(self, endpoint: &Endpoint) -> Option<Endpoint> {
-        let rules = Option::from_iter(self.rules.into_iter().map(Rule::parse))?;
+    /// A copy of `endpoint` with exactly these settings, or `None` if this release cannot compile
+    /// the rules.
+    pub(crate) fn apply_to_endpoint(self, endpoint: &EndpointConfig) -> Option<EndpointConfig> {
+        let rules = Option::from_iter(self.rules.into_iter().map(RelabelRule::parse))?;
         let names = [Validation::Utf8, Validation::Legacy][usize::from(self.has_legacy_names)];
-        let changed = Endpoint {
+        Some(EndpointConfig {
             write_relabel_configs: Rules::with_extensions(rules, names).ok()?,
             external_labels: Labels::from_pairs(self.external_labels),
             send_native_histograms: self.sends_native_histograms,
             ..endpoint.clone()
-        };
-        Some(changed.with_settings(|own| own.clone_from(endpoint.settings())))
+        })
     }
 
-    /// The settings with which `endpoint` sends the log. Rules that it has added may be meant to
-    /// relieve the receiver. They apply too, provided that they cannot let a dropped series out and
-    /// that they see the labels they were written for.
-    pub(crate) fn sent_by(&self, endpoint: &Endpoint) -> Option<Endpoint> {
-        let (own, mut all) = (Self::of(endpoint), self.clone());
-        all.sends_native_histograms &= own.sends_native_histograms;
-        if own.rules.starts_with(&self.rules) && own.external_labels == self.external_labels {
+    /// A copy of the local `endpoint` with the settings to use for sending the adopted WAL. Rules
+    /// that only the local endpoint has may be meant to relieve the receiver. So they apply too,
+    /// provided that they cannot revive a dropped series and that they see the labels they were
+    /// written for.
+    pub(crate) fn sending_endpoint(&self, endpoint: &EndpointConfig) -> Option<EndpointConfig> {
+        let local = Self::from_endpoint(endpoint);
+        let mut all = self.clone();
+        all.sends_native_histograms &= local.sends_native_histograms;
+        if local.rules.starts_with(&self.rules) && local.external_labels == self.external_labels {
             let mut same = endpoint.clone();
             same.send_native_histograms = all.sends_native_histograms;
             return Some(same);
         }
-        let is_filter = |one: &Rule| matches!(one.action(), Some(Action::Keep | Action::Drop));
-        let first = own.rules.into_iter().take_while(is_filter);
-        let drops = first.filter(|it| it.action() == Some(Action::Drop));
-        (all.rules).splice(..0, drops.filter(|it| !self.rules.contains(it)));
-        all.put_into(endpoint)
+        let is_filter =
+            |rule: &RelabelRule| matches!(rule.action(), Some(Action::Keep | Action::Drop));
+        let first = local.rules.into_iter().take_while(is_filter);
+        let drops = first.filter(|rule| rule.action() == Some(Action::Drop));
+        all.rules
+            .splice(..0, drops.filter(|rule| !self.rules.contains(rule)));
+        all.apply_to_endpoint(endpoint)
     }
 }

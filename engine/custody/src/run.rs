@@ -1,23 +1,24 @@
-//! Decides what a node makes of its previous run, when it joins, and what it leaves to its next.
+//! Tracks one run of a node: what it learns from the previous run, when it may join the cluster,
+//! and what it saves for the next run.
 
-use crate::node::{Custody, Earlier};
-use ringscrape_cluster::fitness::witness::Backlog;
+use crate::node::{Custody, PreviousRun};
+use ringscrape_cluster::fitness::backlog_monitor::Backlog;
 use ringscrape_cluster::state::Event;
 use ringscrape_cluster::{Now, Timeline};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use std::iter::repeat;
 
-/// A node that has crashed this often within `CRASHES_KEPT_MS` is in a crash loop, until it has run
+/// A node that has crashed this often within `CRASH_WINDOW_MS` is in a crash loop, until it has run
 /// for `STABLE_AFTER_MS`.
-const LOOP_CRASHES: usize = 3;
-const CRASHES_KEPT_MS: i64 = 300_000;
+const CRASH_LOOP_THRESHOLD: usize = 3;
+const CRASH_WINDOW_MS: i64 = 300_000;
 const STABLE_AFTER_MS: u64 = 30_000;
 /// How long a starting node waits for discovery before it joins anyway.
 const DISCOVERY_TIMEOUT_MS: u64 = 60_000;
 /// How long a starting node waits for the configuration store, and for discovery of the jobs
-/// defined there. This timeout is shorter because a stored configuration may name a service that
-/// never answers, and must not keep nodes from joining. So may a Kubernetes ScrapeConfig.
+/// defined there. This timeout is shorter because a stored configuration or a Kubernetes
+/// ScrapeConfig may name a service that never responds, which must not keep nodes from joining.
 const STORE_TIMEOUT_MS: u64 = 10_000;
 
 /// The content of `runs.json`.
@@ -25,6 +26,8 @@ const STORE_TIMEOUT_MS: u64 = 10_000;
 #[serde(default)]
 pub struct SavedRun {
     name: Option<String>,
+    /// Whether the process was still running when it wrote the file. At the next start, this means
+    /// that it crashed.
     is_running: bool,
     /// Whether the run stopped together with all other nodes, or after them.
     is_last: bool,
@@ -39,11 +42,13 @@ pub struct SavedRun {
     has_failures: bool,
     /// The other nodes that had targets recently.
     peers: Vec<String>,
-    /// How long ago each of them last did.
+    /// How long ago each of the `peers` last had targets.
     peers_ago_ms: Vec<u64>,
-    /// See `Custody::with_results`.
+    /// The other nodes whose aggregation results may still need staleness markers. See
+    /// `Custody::peers_with_results`.
     with_results: BTreeMap<String, i64>,
-    /// The backlogs of dead nodes, if no peer was there to take them at the stop.
+    /// The backlog reports of dead nodes that this node monitored, if no peer could take them over
+    /// when it stopped.
     stranded: Vec<Backlog>,
 }
 
@@ -52,86 +57,97 @@ pub struct SavedRun {
 pub struct Run {
     name: String,
     started_ms: u64,
-    before: SavedRun,
+    previous: SavedRun,
     has_joined: bool,
     /// Whether the node has a share of the targets. `None` until it has had one.
     is_scraping: Option<bool>,
-    /// Whether it has kept the targets of a crashed run, and has yet to count their missed slots.
-    has_gap: bool,
-    is_last: bool,
-    stranded: Vec<Backlog>,
+    /// Whether the node has kept the targets of its crashed run, and has yet to count their missed
+    /// slots.
+    has_uncounted_slots: bool,
+    /// Whether this run stops together with all other nodes, or after them.
+    is_last_to_stop: bool,
+    /// The backlog reports of dead nodes, which are saved for the next run.
+    stranded_backlogs: Vec<Backlog>,
 }
 
 impl Run {
-    /// How often the file is to be written.
-    pub const WRITE_PAUSE_MS: u64 = 1_000;
+    /// How often `runs.json` is written.
+    pub const SAVE_INTERVAL_MS: u64 = 1_000;
     /// How long a failed request counts as recent. That is longer than a stop takes.
-    pub const RECENT_MS: u64 = 120_000;
+    pub const RECENT_FAILURE_MS: u64 = 120_000;
 
-    /// Follows the run that has saved `before`. A new disk gets the number `random`.
-    pub fn new(name: &str, mut before: SavedRun, random: u64, now: Now) -> Self {
-        let recent = now.unix_ms - CRASHES_KEPT_MS..=now.unix_ms;
-        (before.crashes_ms).extend(before.is_running.then_some(now.unix_ms));
-        before.crashes_ms.retain(|at_ms| recent.contains(at_ms));
-        before.disk.get_or_insert(random);
+    /// Starts a run, given what the `previous` run has saved. If the disk has no id yet, `random`
+    /// becomes its id.
+    pub fn new(name: &str, mut previous: SavedRun, random: u64, now: Now) -> Self {
+        let recent = now.unix_ms - CRASH_WINDOW_MS..=now.unix_ms;
+        previous
+            .crashes_ms
+            .extend(previous.is_running.then_some(now.unix_ms));
+        previous.crashes_ms.retain(|at_ms| recent.contains(at_ms));
+        previous.disk.get_or_insert(random);
         Self {
             name: name.to_owned(),
             started_ms: now.monotonic_ms,
-            before,
+            previous,
             has_joined: false,
             is_scraping: None,
-            has_gap: false,
-            is_last: false,
-            stranded: Vec::new(),
+            has_uncounted_slots: false,
+            is_last_to_stop: false,
+            stranded_backlogs: Vec::new(),
         }
     }
 
-    /// What `Custody` needs to know of the previous run, but for what other files have.
-    pub fn earlier(&self) -> Earlier {
-        let before = &self.before;
-        let ago_ms = before.peers_ago_ms.iter().copied().chain(repeat(0));
-        Earlier {
-            name: (before.name.clone()).filter(|_| before.is_running || before.has_failures),
-            was_last: before.is_last,
-            had_failures: before.has_failures,
-            has_crashed: before.is_running,
-            peers: before.peers.iter().cloned().zip(ago_ms).collect(),
-            with_results: before.with_results.clone(),
-            ..Earlier::default()
+    /// What `Custody` needs to know of the previous run. The caller adds the fences and the WAL
+    /// moves, which are saved in other files.
+    pub fn previous_run(&self) -> PreviousRun {
+        let previous = &self.previous;
+        let ago_ms = previous.peers_ago_ms.iter().copied().chain(repeat(0));
+        PreviousRun {
+            name: previous
+                .name
+                .clone()
+                .filter(|_| previous.is_running || previous.has_failures),
+            was_last_to_stop: previous.is_last,
+            had_failures: previous.has_failures,
+            has_crashed: previous.is_running,
+            peers: previous.peers.iter().cloned().zip(ago_ms).collect(),
+            peers_with_results: previous.with_results.clone(),
+            ..PreviousRun::default()
         }
     }
 
-    /// What to write to the file while the process `is_running`, or else at a clean stop.
-    pub fn saved(
+    /// The content to write to `runs.json`. `is_running` is false only for the last write, at a
+    /// clean stop.
+    pub fn to_saved(
         &self,
         is_running: bool,
         custody: &mut Custody,
         has_failures: bool,
         now: Now,
     ) -> SavedRun {
-        let peers = custody.peers(now);
+        let peers = custody.recent_peers(now);
         SavedRun {
             name: Some(self.name.clone()),
             is_running,
-            is_last: self.is_last,
-            disk: self.before.disk,
+            is_last: self.is_last_to_stop,
+            disk: self.previous.disk,
             crashes_ms: Vec::from_iter(
-                self.before
+                self.previous
                     .crashes_ms
                     .iter()
                     .copied()
                     .filter(|_| is_running),
             ),
             scraping_until_ms: match (is_running, self.is_scraping) {
-                (true, None) => self.before.scraping_until_ms,
+                (true, None) => self.previous.scraping_until_ms,
                 (true, Some(true)) => now.unix_ms,
                 _ => 0,
             },
             has_failures,
             peers_ago_ms: peers.values().copied().collect(),
             peers: peers.into_keys().collect(),
-            with_results: custody.with_results(now),
-            stranded: self.stranded.clone(),
+            with_results: custody.peers_with_results(now),
+            stranded: self.stranded_backlogs.clone(),
         }
     }
 
@@ -148,83 +164,87 @@ impl Run {
         (!self.has_joined).then(|| timeout_ms.saturating_sub(self.age_ms(now)))
     }
 
-    /// Whether the node knows its targets or has waited long enough. It `knows_stored` if the store
-    /// has answered, or there is none. `have_answered` is told whether stored jobs count.
+    /// Whether the node may join the cluster, because it knows its targets or has waited long
+    /// enough. `knows_stored` is true if the configuration store has responded, or there is none.
+    /// `have_responded` tells whether discovery has responded for all jobs; its argument says
+    /// whether to include stored jobs.
     ///
-    /// After a crash it does not wait for silent jobs that it `has_given_up`. It still owns its
-    /// targets then, and nobody scrapes them meanwhile.
+    /// After a crash the node also joins if `has_given_up` says that it has given up all jobs
+    /// without a discovery result. It still owns its targets then, and nobody scrapes them while it
+    /// waits.
     pub fn may_join(
         &mut self,
         knows_stored: bool,
-        have_answered: impl FnOnce(bool) -> bool,
+        have_responded: impl FnOnce(bool) -> bool,
         has_given_up: impl FnOnce() -> bool,
         now: Now,
     ) -> bool {
         let with_stored = self.age_ms(now) < STORE_TIMEOUT_MS;
         self.has_joined = self.has_joined
             || self.age_ms(now) >= DISCOVERY_TIMEOUT_MS
-            || (knows_stored || !with_stored) && have_answered(with_stored);
+            || (knows_stored || !with_stored) && have_responded(with_stored);
         self.has_joined || knows_stored && self.crashed_ms().is_some() && has_given_up()
     }
 
-    /// Takes note of what has happened in the cluster.
-    pub fn note_event(&mut self, event: &Event) {
+    /// Updates from a cluster event whether this node has to count the slots missed since its
+    /// crash.
+    pub fn on_cluster_event(&mut self, event: &Event) {
         match event {
-            Event::Resumed { .. } => self.has_gap = true,
+            Event::Resumed { .. } => self.has_uncounted_slots = true,
             // The nodes that take the targets over count the missed slots.
-            Event::Died { .. } => self.has_gap = false,
+            Event::Died { .. } => self.has_uncounted_slots = false,
             _ => {}
         }
     }
 
-    /// Records whether the node has its share of the targets. Once after a crash, returns the time
-    /// since which their slots are to be counted as missed.
+    /// Records whether the node has its share of the targets. When it first scrapes again after a
+    /// crash, returns the time of the crash, from which slots are to be counted as missed.
     pub fn set_ready(&mut self, is_ready: bool) -> Option<i64> {
         let is_scraping = self.has_joined && is_ready;
         if is_scraping || self.is_scraping.is_some() {
             self.is_scraping = Some(is_scraping);
         }
         self.crashed_ms()
-            .filter(|_| is_scraping && std::mem::take(&mut self.has_gap))
+            .filter(|_| is_scraping && std::mem::take(&mut self.has_uncounted_slots))
     }
 
     /// The time of the previous run's crash, to within half a second, if it had targets then.
     fn crashed_ms(&self) -> Option<i64> {
-        let until_ms = self.before.scraping_until_ms;
-        (until_ms > 0).then(|| until_ms.saturating_add_unsigned(Self::WRITE_PAUSE_MS / 2))
+        let until_ms = self.previous.scraping_until_ms;
+        (until_ms > 0).then(|| until_ms.saturating_add_unsigned(Self::SAVE_INTERVAL_MS / 2))
     }
 
-    /// Records, at a stop, whether no other node goes on.
-    pub fn stop(&mut self, timeline: &Timeline) {
+    /// Records, when the node stops, whether it is the last one: no other node keeps targets.
+    pub fn record_stop(&mut self, timeline: &Timeline) {
         let mut members = timeline.view_at(i64::MAX).members().iter();
-        self.is_last = members.all(|one| one.name == *timeline.me());
+        self.is_last_to_stop = members.all(|active| active.name == *timeline.me());
     }
 
-    /// Leaves the backlogs of dead nodes to the next run.
-    pub fn leave_stranded(&mut self, backlogs: Vec<Backlog>) {
-        self.stranded = backlogs;
+    /// Sets the backlog reports of dead nodes that are saved for the next run.
+    pub fn set_stranded_backlogs(&mut self, backlogs: Vec<Backlog>) {
+        self.stranded_backlogs = backlogs;
     }
 
-    /// Those that the previous run has left.
-    pub fn stranded_before(&self) -> Vec<Backlog> {
-        self.before.stranded.clone()
+    /// The backlog reports of dead nodes that the previous run has saved.
+    pub fn previous_stranded_backlogs(&self) -> Vec<Backlog> {
+        self.previous.stranded.clone()
     }
 
-    /// The number that names the node's disk.
-    pub fn disk(&self) -> u64 {
-        self.before.disk.unwrap_or_default()
+    /// The random number that identifies the node's disk.
+    pub fn disk_id(&self) -> u64 {
+        self.previous.disk.unwrap_or_default()
     }
 
     /// How often the node has crashed in the last five minutes.
     pub fn recent_crashes(&self, now: Now) -> usize {
-        let crashes = self.before.crashes_ms.iter();
+        let crashes = self.previous.crashes_ms.iter();
         crashes
-            .filter(|at_ms| **at_ms >= now.unix_ms - CRASHES_KEPT_MS)
+            .filter(|at_ms| **at_ms >= now.unix_ms - CRASH_WINDOW_MS)
             .count()
     }
 
     /// Whether this run is likely to crash too.
     pub fn is_crash_looping(&self, now: Now) -> bool {
-        self.before.crashes_ms.len() >= LOOP_CRASHES && self.age_ms(now) < STABLE_AFTER_MS
+        self.previous.crashes_ms.len() >= CRASH_LOOP_THRESHOLD && self.age_ms(now) < STABLE_AFTER_MS
     }
 }

@@ -1,144 +1,165 @@
-//! Keeps the waits of a log's fences by their sources, and tells how far each fence may open.
+//! Indexes the waits of a WAL's fences by the awaited WAL, and computes how far each fence may
+//! open.
 
-use crate::effects::Opening;
-use crate::fences::Wait;
-use crate::protocol::{Notice, Source};
+use crate::effects::FenceOpening;
+use crate::fences::FenceWait;
+use crate::protocol::{StopNotice, WalLocation};
 use ringscrape_cluster::Now;
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::RangeFrom;
 
 /// The number of a fence, and how far the shards are to open it.
-pub(crate) type Release = (u64, Opening);
+pub(crate) type FenceUpdate = (u64, FenceOpening);
 
-/// All waits of one log.
+/// The waits of all fences in one WAL. A fence has one wait for each other WAL that must be sent
+/// first.
 #[derive(Debug, Default)]
-pub(crate) struct Waits {
-    /// No list is empty.
-    by_source: BTreeMap<Source, Vec<Wait>>,
-    /// By the numbers of the fences, and then by the serials of their waits: how far each wait lets
-    /// its fence open. That is `None` at first, and never `Opening::Whole`.
-    openings: BTreeMap<u64, BTreeMap<u64, Option<Opening>>>,
+pub(crate) struct FenceWaits {
+    /// The waits, grouped by the WAL that they wait for. No list is empty.
+    by_awaited_wal: BTreeMap<WalLocation, Vec<FenceWait>>,
+    /// How far each wait lets its fence open, by fence number and then by the wait's serial. The
+    /// value is `None` while the wait keeps the fence fully closed. It is never
+    /// `FenceOpening::Full`, because such a wait is removed.
+    openings: BTreeMap<u64, BTreeMap<u64, Option<FenceOpening>>>,
 }
 
-fn from_first_of(node: &str) -> RangeFrom<Source> {
-    Source::own_log_of(node)..
+/// The range of map keys that starts at the first WAL on `node`.
+fn range_from_node(node: &str) -> RangeFrom<WalLocation> {
+    WalLocation::own_wal_of(node)..
 }
 
-/// A fence stays closed for whatever any of its waits lacks. `None` if that is still all.
-fn combined(openings: &BTreeMap<u64, Option<Opening>>) -> Option<Opening> {
+/// Combines the openings of a fence's waits: the fence stays closed for every endpoint and tenant
+/// that any wait blocks. Returns `None` if some wait still blocks all of them.
+fn combined_opening(openings: &BTreeMap<u64, Option<FenceOpening>>) -> Option<FenceOpening> {
     let all = openings.values().map(Option::as_ref);
-    let all: Vec<&Opening> = all.collect::<Option<_>>()?;
+    let all: Vec<&FenceOpening> = all.collect::<Option<_>>()?;
     let lists = all.iter().filter_map(|opening| match opening {
-        Opening::AllBut(lacking) => Some(&**lacking),
-        Opening::Whole | Opening::OnTrial => None,
+        FenceOpening::AllBut(unacknowledged) => Some(&**unacknowledged),
+        FenceOpening::Full | FenceOpening::OnTrial => None,
     });
-    let lacking = BTreeSet::from_iter(lists.flatten());
+    let unacknowledged = BTreeSet::from_iter(lists.flatten());
     Some(match all[..] {
-        [] => Opening::Whole,
+        [] => FenceOpening::Full,
         [only] => only.clone(),
-        _ if lacking.is_empty() => Opening::OnTrial,
-        _ => Opening::AllBut(lacking.into_iter().cloned().collect()),
+        _ if unacknowledged.is_empty() => FenceOpening::OnTrial,
+        _ => FenceOpening::AllBut(unacknowledged.into_iter().cloned().collect()),
     })
 }
 
-impl Waits {
+impl FenceWaits {
     pub(crate) fn is_empty(&self) -> bool {
-        self.by_source.is_empty()
+        self.by_awaited_wal.is_empty()
     }
 
-    pub(crate) fn iter(&self) -> impl Iterator<Item = &Wait> + Clone {
-        self.by_source.values().flatten()
+    pub(crate) fn iter(&self) -> impl Iterator<Item = &FenceWait> + Clone {
+        self.by_awaited_wal.values().flatten()
     }
 
-    pub(crate) fn iter_mut(&mut self) -> impl Iterator<Item = &mut Wait> {
-        self.by_source.values_mut().flatten()
+    pub(crate) fn iter_mut(&mut self) -> impl Iterator<Item = &mut FenceWait> {
+        self.by_awaited_wal.values_mut().flatten()
     }
 
-    pub(crate) fn sources(&self) -> impl Iterator<Item = &Source> {
-        self.by_source.keys()
+    pub(crate) fn awaited_wals(&self) -> impl Iterator<Item = &WalLocation> {
+        self.by_awaited_wal.keys()
     }
 
-    /// The awaited logs that `node` holds.
-    pub(crate) fn sources_on(&self, node: &str) -> impl Iterator<Item = &Source> {
+    /// The awaited WALs that `node` holds.
+    pub(crate) fn awaited_wals_on(&self, node: &str) -> impl Iterator<Item = &WalLocation> {
         let sources = self
-            .by_source
-            .range(from_first_of(node))
+            .by_awaited_wal
+            .range(range_from_node(node))
             .map(|(source, _)| source);
         sources.take_while(move |source| source.node == node)
     }
 
-    pub(crate) fn of(&self, source: &Source) -> &[Wait] {
-        self.by_source.get(source).map_or(&[], Vec::as_slice)
+    pub(crate) fn for_wal(&self, source: &WalLocation) -> &[FenceWait] {
+        self.by_awaited_wal.get(source).map_or(&[], Vec::as_slice)
     }
 
-    pub(crate) fn of_mut(&mut self, source: &Source) -> &mut [Wait] {
-        self.by_source
+    pub(crate) fn for_wal_mut(&mut self, source: &WalLocation) -> &mut [FenceWait] {
+        self.by_awaited_wal
             .get_mut(source)
             .map_or(&mut [], Vec::as_mut_slice)
     }
 
-    pub(crate) fn add(&mut self, wait: Wait) {
+    pub(crate) fn add(&mut self, wait: FenceWait) {
         self.openings
             .entry(wait.number)
             .or_default()
             .insert(wait.serial, None);
-        self.file(wait);
+        self.insert(wait);
     }
 
-    fn file(&mut self, wait: Wait) {
-        self.by_source
-            .entry(wait.source.clone())
+    fn insert(&mut self, wait: FenceWait) {
+        self.by_awaited_wal
+            .entry(wait.awaited_wal.clone())
             .or_default()
             .push(wait);
     }
 
-    fn take(&mut self, source: &Source, is_chosen: impl Fn(&Wait) -> bool) -> Vec<Wait> {
-        let Some(waits) = self.by_source.get_mut(source) else {
+    fn take(
+        &mut self,
+        source: &WalLocation,
+        is_chosen: impl Fn(&FenceWait) -> bool,
+    ) -> Vec<FenceWait> {
+        let Some(waits) = self.by_awaited_wal.get_mut(source) else {
             return Vec::new();
         };
         let taken = waits.extract_if(.., |wait| is_chosen(wait)).collect();
         if waits.is_empty() {
-            self.by_source.remove(source);
+            self.by_awaited_wal.remove(source);
         }
         taken
     }
 
-    fn set_opening(&mut self, number: u64, serial: u64, opening: &Opening) -> Option<Release> {
+    fn set_opening(
+        &mut self,
+        number: u64,
+        serial: u64,
+        opening: &FenceOpening,
+    ) -> Option<FenceUpdate> {
         let openings = self
             .openings
             .get_mut(&number)
             .expect("BUG: a wait has no fence");
         match opening {
-            Opening::Whole => openings.remove(&serial),
+            FenceOpening::Full => openings.remove(&serial),
             _ => openings.insert(serial, Some(opening.clone())),
         };
-        let opening = combined(openings)?;
-        if opening == Opening::Whole {
+        let opening = combined_opening(openings)?;
+        if opening == FenceOpening::Full {
             self.openings.remove(&number);
         }
         Some((number, opening))
     }
 
-    /// Lets the chosen waits for `source` open their fences so far. `Opening::Whole` ends them.
+    /// Applies `opening` to the chosen waits for one awaited WAL, and returns the resulting updates
+    /// of their fences. `FenceOpening::Full` removes those waits.
     pub(crate) fn open(
         &mut self,
-        source: &Source,
-        is_chosen: impl Fn(&Wait) -> bool,
-        opening: &Opening,
-    ) -> Vec<Release> {
-        let chosen = self.of(source).iter().filter(|wait| is_chosen(wait));
+        source: &WalLocation,
+        is_chosen: impl Fn(&FenceWait) -> bool,
+        opening: &FenceOpening,
+    ) -> Vec<FenceUpdate> {
+        let chosen = self.for_wal(source).iter().filter(|wait| is_chosen(wait));
         let chosen = Vec::from_iter(chosen.map(|wait| (wait.number, wait.serial)));
-        if *opening == Opening::Whole {
+        if *opening == FenceOpening::Full {
             self.take(source, is_chosen);
         }
         let release = |(number, serial)| self.set_opening(number, serial, opening);
         chosen.into_iter().filter_map(release).collect()
     }
 
-    /// Applies a notice of `at_ms`. `None` if it concerns no wait.
-    pub(crate) fn hear(&mut self, notice: &Notice, at_ms: i64, now: Now) -> Option<Vec<Release>> {
+    /// Applies a stopping node's notice from `at_ms`, and returns the resulting updates of fences.
+    /// Returns `None` if the notice concerns no wait.
+    pub(crate) fn apply_notice(
+        &mut self,
+        notice: &StopNotice,
+        at_ms: i64,
+        now: Now,
+    ) -> Option<Vec<FenceUpdate>> {
         let mut changed = Vec::new();
-        for source in Vec::from_iter(self.sources_on(notice.node()).cloned()) {
+        for source in Vec::from_iter(self.awaited_wals_on(notice.node()).cloned()) {
             changed.extend(self.take(&source, |wait| wait.is_changed_by(notice, at_ms)));
         }
         if changed.is_empty() {
@@ -146,11 +167,11 @@ impl Waits {
         }
         let mut releases = Vec::new();
         for mut wait in changed {
-            match wait.hear(notice, at_ms, now) {
+            match wait.apply_notice(notice, at_ms, now) {
                 true => {
-                    releases.extend(self.set_opening(wait.number, wait.serial, &Opening::Whole))
+                    releases.extend(self.set_opening(wait.number, wait.serial, &FenceOpening::Full))
                 }
-                false => self.file(wait),
+                false => self.insert(wait),
             }
         }
         Some(releases)
@@ -160,7 +181,7 @@ impl Waits {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::fences::by_shard;
+    use crate::fences::group_by_shard;
 
     const NOW: Now = Now {
         unix_ms: 0,
@@ -168,22 +189,28 @@ mod tests {
     };
 
     #[test]
-    fn a_fence_stays_closed_for_what_any_of_its_waits_lacks() {
-        let (mut waits, sources) = (Waits::default(), ["a", "b", "c"].map(Source::own_log_of));
+    fn a_fence_stays_closed_for_whatever_any_of_its_waits_blocks() {
+        let mut waits = FenceWaits::default();
+        let sources = ["a", "b", "c"].map(WalLocation::own_wal_of);
         for (serial, source) in (1..).zip(sources.clone()) {
-            let wait = Wait::new(serial, (source, 7), by_shard(&[1], 1), NOW);
-            waits.add(Wait { number: 9, ..wait });
+            let wait = FenceWait::new(serial, source, 7, group_by_shard(&[1], 1), NOW);
+            waits.add(FenceWait { number: 9, ..wait });
         }
-        let all_but = |lacking: &[&str]| {
-            Opening::AllBut(lacking.iter().map(|&entry| entry.to_owned()).collect())
+        let all_but = |unacknowledged: &[&str]| {
+            FenceOpening::AllBut(
+                unacknowledged
+                    .iter()
+                    .map(|&entry| entry.to_owned())
+                    .collect(),
+            )
         };
         for (holder, opening, expected) in [
             (0, all_but(&["x"]), None),
-            (1, Opening::OnTrial, None),
+            (1, FenceOpening::OnTrial, None),
             (2, all_but(&["y"]), Some(all_but(&["x", "y"]))),
-            (0, Opening::Whole, Some(all_but(&["y"]))),
-            (2, Opening::Whole, Some(Opening::OnTrial)),
-            (1, Opening::Whole, Some(Opening::Whole)),
+            (0, FenceOpening::Full, Some(all_but(&["y"]))),
+            (2, FenceOpening::Full, Some(FenceOpening::OnTrial)),
+            (1, FenceOpening::Full, Some(FenceOpening::Full)),
         ] {
             let releases = waits.open(&sources[holder], |_| true, &opening);
             assert_eq!(

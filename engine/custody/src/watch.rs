@@ -1,6 +1,7 @@
-//! Defines the one request that a waiting node keeps open with each holder, and its reply.
+//! Defines the watch, a long-poll request that a waiting node keeps open with each node that holds
+//! an awaited WAL, and its response.
 
-use crate::protocol::{LogId, Mark, MovedLog, Progress};
+use crate::protocol::{FenceMark, MovedWal, SendProgress, WalId};
 use ringscrape_config::Destination;
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
@@ -8,99 +9,102 @@ use std::hash::{Hash, Hasher};
 use std::sync::Arc;
 use xxhash_rust::xxh3::Xxh3Default;
 
-/// Asks a holder how far its logs are sent, and to keep the request until there is news.
+/// A long-poll request that asks a node how far its WALs have been sent. The node responds once
+/// that has changed.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Watch {
-    /// The holder's logs that any fence of the asker waits for.
-    pub logs: Vec<Watched>,
-    /// The digest of the last reply. Without it, any reply is news.
+    /// The WALs on the asked node that any fence of the requester waits for.
+    pub logs: Vec<WatchedWal>,
+    /// The digest of the previous response. Without a digest, the node responds as soon as it can.
     pub digest: Option<u64>,
-    /// Whether the reply is to have `LogStatus::Open::progress`.
+    /// Whether the requester needs the send progress in each `WalStatus::Open`.
     pub needs_progress: bool,
 }
 
-/// What a node wants to know of one log.
+/// What a watch asks about one WAL.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
-pub struct Watched {
-    /// Which of the holder's logs it is.
-    pub log: LogId,
-    /// The marks that the asker knows.
-    pub marks: Vec<Mark>,
+pub struct WatchedWal {
+    /// Which of the asked node's WALs it is.
+    pub log: WalId,
+    /// The marks that the requester already has for its fences.
+    pub marks: Vec<FenceMark>,
     /// The ids of the fences that need a mark.
     pub unmarked: Vec<u64>,
-    /// By their ids, the sorted keys of small fences that need only those targets' samples. They
-    /// then do not wait for the holder's fences for other targets, which would form long chains.
+    /// The sorted target keys of small fences, by fence id. Such a fence waits only for the samples
+    /// of these targets. It then need not wait for the holder's fences for other targets, which
+    /// would form long chains of waits.
     pub targets: BTreeMap<u64, Arc<[u64]>>,
 }
 
-/// The reply to a [`Watch`].
+/// The response to a [`Watch`].
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
-pub struct Status {
-    /// One for each watched log.
-    pub logs: Vec<LogStatus>,
-    /// See [`Watch::digest_of`]. Only the node that has computed it compares it.
+pub struct WatchResponse {
+    /// The status of each watched WAL, in the order of the request.
+    pub logs: Vec<WalStatus>,
+    /// See [`Watch::digest_of`]. The requester only echoes this value in its next watch.
     pub digest: u64,
-    /// The logs that the holder has given away. After a restart it calls those sent, so it reads
-    /// them last.
-    pub moves: Vec<MovedLog>,
-    /// Its endpoints that may have other identities on the asker.
+    /// The WALs that the holder has given to other nodes. The holder reports such a WAL as sent, so
+    /// the requester needs this list to follow the WAL to its new node.
+    pub moves: Vec<MovedWal>,
+    /// The holder's endpoints that may have other identities on the requester.
     pub destinations: Vec<Destination>,
 }
 
-/// How far one log is sent.
+/// How far one WAL is sent.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
-pub enum LogStatus {
-    /// The adopted log is not on the node: it has been sent, or it has moved on.
+pub enum WalStatus {
+    /// The adopted WAL is not on the node: it has been sent, or it has moved on.
     Sent,
-    /// Its shards cannot tell at present.
+    /// The WAL's shards cannot report their state at present.
     Failed,
-    /// Its shards have answered.
+    /// The WAL is on the node, and its shards have reported their state.
     Open {
-        /// Those that were asked for.
-        new_marks: Vec<Mark>,
-        /// For all marks, the endpoints and tenants that lack records before each.
-        lacking: Vec<(Mark, Vec<String>)>,
-        /// Whether what lacks is a backlog, and not just about to be sent.
+        /// The marks for the fences that the watch listed as having none.
+        new_marks: Vec<FenceMark>,
+        /// For each mark, the endpoints and tenants that have unacknowledged records before it.
+        lacking: Vec<(FenceMark, Vec<String>)>,
+        /// Whether the unacknowledged records are a real backlog, and not merely about to be sent.
         has_backlog: bool,
-        /// By the identities of the endpoints that have unsent samples or closed fences.
-        progress: BTreeMap<String, Progress>,
+        /// The progress of each endpoint that has unsent samples or closed fences, by its identity.
+        progress: BTreeMap<String, SendProgress>,
     },
 }
 
 impl Watch {
-    /// How long a holder keeps a watch without news. The stream between them would time out after
-    /// ten seconds.
-    pub const KEPT_MS: u64 = 8_000;
+    /// How long a node keeps a watch open if nothing changes. The stream would time out after ten
+    /// seconds.
+    pub const LONG_POLL_MS: u64 = 8_000;
 
-    /// Whether it is answered whatever the status.
-    pub fn is_prompt(&self) -> bool {
+    /// Whether the watch gets a response at once, even if nothing has changed.
+    pub fn needs_immediate_response(&self) -> bool {
         self.digest.is_none()
     }
 
-    /// Whether the asker has to be told this status of its logs now.
-    pub fn has_news(&self, logs: &[LogStatus]) -> bool {
-        let has_news = |status: &LogStatus| match status {
-            LogStatus::Sent => true,
-            LogStatus::Failed => false,
-            LogStatus::Open {
+    /// Whether these statuses have anything that the requester does not know yet, so that it must
+    /// get a response now.
+    pub fn has_news(&self, wals: &[WalStatus]) -> bool {
+        let has_news = |status: &WalStatus| match status {
+            WalStatus::Sent => true,
+            WalStatus::Failed => false,
+            WalStatus::Open {
                 new_marks, lacking, ..
             } => !new_marks.is_empty() || lacking.iter().any(|(_, entries)| entries.is_empty()),
         };
-        logs.iter().any(has_news) || self.digest != Some(self.digest_of(logs))
+        wals.iter().any(has_news) || self.digest != Some(self.digest_of(wals))
     }
 
-    /// Sums up what the asker goes on waiting for. That leaves out the marks that are sent, which
-    /// its next watch does not have.
-    pub fn digest_of(&self, logs: &[LogStatus]) -> u64 {
+    /// Hashes what the requester still waits for after these statuses. Marks that are fully sent
+    /// are left out, because its next watch no longer lists them.
+    pub fn digest_of(&self, wals: &[WalStatus]) -> u64 {
         let mut hasher = Xxh3Default::new();
-        for (watched, status) in self.logs.iter().zip(logs) {
+        for (watched, status) in self.logs.iter().zip(wals) {
             match status {
-                LogStatus::Sent => {}
-                LogStatus::Failed => watched.log.hash(&mut hasher),
-                LogStatus::Open {
+                WalStatus::Sent => {}
+                WalStatus::Failed => watched.log.hash(&mut hasher),
+                WalStatus::Open {
                     lacking,
                     has_backlog,
                     ..
@@ -120,25 +124,25 @@ impl Watch {
 mod tests {
     use super::*;
 
-    fn open(lacking: &[(u64, &[&str])]) -> [LogStatus; 1] {
+    fn open(unacknowledged: &[(u64, &[&str])]) -> [WalStatus; 1] {
         let entry = |(id, entries): &(u64, &[&str])| {
             (
-                Mark::new(*id, &[]),
+                FenceMark::new(*id, &[]),
                 entries.iter().map(|&entry| entry.to_owned()).collect(),
             )
         };
-        [LogStatus::Open {
+        [WalStatus::Open {
             new_marks: Vec::new(),
-            lacking: lacking.iter().map(entry).collect(),
+            lacking: unacknowledged.iter().map(entry).collect(),
             has_backlog: false,
             progress: BTreeMap::new(),
         }]
     }
 
     #[test]
-    fn only_a_change_of_what_lacks_is_news() {
+    fn only_a_change_of_what_is_unacknowledged_is_news() {
         let mut watch = Watch {
-            logs: vec![Watched::default()],
+            logs: vec![WatchedWal::default()],
             ..Watch::default()
         };
         let first = open(&[(3, &["x"]), (2, &[]), (1, &["x", "y"])]);
@@ -146,6 +150,6 @@ mod tests {
         watch.digest = Some(watch.digest_of(&first));
         assert!(!watch.has_news(&open(&[(1, &["x", "y"]), (3, &["x"])])));
         assert!(watch.has_news(&open(&[(1, &["y"]), (3, &["x"])])));
-        assert!(watch.has_news(&first) && watch.has_news(&[LogStatus::Failed]));
+        assert!(watch.has_news(&first) && watch.has_news(&[WalStatus::Failed]));
     }
 }

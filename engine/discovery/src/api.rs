@@ -25,8 +25,8 @@ const STORED_BYTES_MAX: usize = 16 << 20;
 /// The most concurrent API calls of one discovery source, regardless of its settings.
 const CALLS_MAX: usize = 32;
 /// Limits for an error response: the bytes read, the time to read them and the characters quoted.
-const REFUSAL_BYTES: usize = 16 << 10;
-const REFUSAL_TIMEOUT: Duration = Duration::from_secs(5);
+const ERROR_BODY_BYTES_MAX: usize = 16 << 10;
+const ERROR_BODY_TIMEOUT: Duration = Duration::from_secs(5);
 const QUOTED_CHARACTERS: usize = 300;
 
 /// A client of one API. Clones share their connections.
@@ -40,7 +40,7 @@ pub struct Api {
     /// The remaining byte budget for all responses of the current refresh.
     budget: Arc<AtomicI64>,
     /// In tests, the origin to which all requests are diverted.
-    diversion: Option<String>,
+    origin_override: Option<String>,
 }
 
 /// A complete response with a 2xx status.
@@ -57,7 +57,7 @@ impl Answer {
     /// Parses the body.
     pub fn json(&self) -> Result<Value> {
         serde_json::from_slice(&self.body).map_err(|cause| {
-            format!("{}: the answer is not JSON: {cause}", self.request_line).into()
+            format!("{}: the response is not JSON: {cause}", self.request_line).into()
         })
     }
 
@@ -67,7 +67,7 @@ impl Answer {
         match self.json()? {
             Value::Array(items) => Ok(items),
             Value::Null => Ok(Vec::new()),
-            _ => Err(format!("{}: the answer is not a list", self.request_line).into()),
+            _ => Err(format!("{}: the response is not a list", self.request_line).into()),
         }
     }
 
@@ -110,7 +110,7 @@ impl Api {
             timeout: Duration::from_secs(60),
             is_stored,
             budget,
-            diversion,
+            origin_override: diversion,
         }
     }
 
@@ -182,7 +182,8 @@ impl Api {
     /// Builds a POST request. The body is JSON unless [`Api::header`] has set a `Content-Type`.
     pub fn post_request(&self, path: &str, body: String) -> Result<Request> {
         let mut request = self.request(path, &[])?;
-        (request.method, request.body) = (Method::POST, body.into());
+        request.method = Method::POST;
+        request.body = body.into();
         let json = HeaderValue::from_static("application/json");
         request.headers.entry(CONTENT_TYPE).or_insert(json);
         Ok(request)
@@ -202,7 +203,8 @@ impl Api {
         items: &str,
         next: Next,
     ) -> BoxFuture<'_, Result<Vec<Value>>> {
-        let (first, items) = (self.request(path, query), items.to_owned());
+        let first = self.request(path, query);
+        let items = items.to_owned();
         Box::pin(async move { self.follow_pages(first?, &items, next).await })
     }
 
@@ -216,18 +218,20 @@ impl Api {
             Next::Page(_) => with("page", "1"),
             _ => Some(first.url.clone()),
         };
-        let (mut all, mut bytes, mut page) = (Vec::new(), 0, 0);
+        let mut all = Vec::new();
+        let mut bytes = 0;
+        let mut page = 0;
         while let Some(current) = url {
-            let answer = self
+            let response = self
                 .send(Request {
                     url: current.clone(),
                     ..first.clone()
                 })
                 .await?;
-            let document = answer.json()?;
+            let document = response.json()?;
             let found = document.items(items);
             all.extend_from_slice(found);
-            bytes += answer.body.len();
+            bytes += response.body.len();
             page += 1;
             url = match next {
                 Next::Token(path, name) => with(name, &document.text(path)),
@@ -236,7 +240,7 @@ impl Api {
                     .filter(|_| !found.is_empty() && has_more(&document, page, all.len())),
             };
             if url == Some(current) || page > PAGES_MAX as u64 || bytes > self.bytes_max() {
-                let line = answer.request_line;
+                let line = response.request_line;
                 return Err(format!("{line}: no end after {page} pages and {bytes} bytes").into());
             }
         }
@@ -247,7 +251,7 @@ impl Api {
     /// credentials.
     fn link(&self, current: &Url, link: &str) -> Result<Option<Url>> {
         let is_diverted = self
-            .diversion
+            .origin_override
             .as_ref()
             .is_some_and(|origin| link.starts_with(origin));
         match current.join(link) {
@@ -263,10 +267,11 @@ impl Api {
             let request_line = request_line(&request);
             let began = std::time::Instant::now();
             let mut response = self.open(request).await?;
-            let (mut body, left) = (Vec::new(), self.timeout.saturating_sub(began.elapsed()));
+            let mut body = Vec::new();
+            let left = self.timeout.saturating_sub(began.elapsed());
             let cause = match timeout(left, response.read(&mut body, self.bytes_max())).await {
                 Ok(Ok(true)) if !self.charge(body.len()) => {
-                    "the answers of this refresh are too large together".to_owned()
+                    "the responses of this refresh are too large together".to_owned()
                 }
                 Ok(Ok(true)) => {
                     return Ok(Answer {
@@ -275,7 +280,7 @@ impl Api {
                         request_line,
                     });
                 }
-                Ok(Ok(false)) => format!("the answer is larger than {} bytes", self.bytes_max()),
+                Ok(Ok(false)) => format!("the response is larger than {} bytes", self.bytes_max()),
                 Ok(Err(cause)) => cause,
                 Err(_) => format!("no complete response within {:?}", self.timeout),
             };
@@ -292,7 +297,7 @@ impl Api {
             if let Some(content_type) = request.headers.get_mut(CONTENT_TYPE) {
                 content_type.set_sensitive(true);
             }
-            if let Some(origin) = &self.diversion {
+            if let Some(origin) = &self.origin_override {
                 request.add(
                     "x-origin",
                     &request.url.origin().ascii_serialization(),
@@ -303,21 +308,25 @@ impl Api {
             }
             match timeout(self.timeout, self.client.send(request)).await {
                 Ok(Ok(response)) if response.status.is_success() => Ok(response),
-                Ok(Ok(response)) => Err(self.refusal(&line, response).await),
+                Ok(Ok(response)) => Err(self.status_error(&line, response).await),
                 Ok(Err(failure)) => Err(format!("{line}: {}", failure.message).into()),
-                Err(_) => Err(format!("{line}: no answer within {:?}", self.timeout).into()),
+                Err(_) => Err(format!("{line}: no response within {:?}", self.timeout).into()),
             }
         })
     }
 
-    async fn refusal(&self, line: &str, mut response: Response) -> Error {
-        let mut message = format!("{line}: the answer is {}", response.status);
+    async fn status_error(&self, line: &str, mut response: Response) -> Error {
+        let mut message = format!("{line}: the response is {}", response.status);
         let status = response.status.as_u16();
         if matches!(status, 401 | 403) {
             message.push_str(" (check the credentials and their permissions)");
         }
         let mut body = Vec::new();
-        let _ = timeout(REFUSAL_TIMEOUT, response.read(&mut body, REFUSAL_BYTES)).await;
+        let _ = timeout(
+            ERROR_BODY_TIMEOUT,
+            response.read(&mut body, ERROR_BODY_BYTES_MAX),
+        )
+        .await;
         let text = self
             .client
             .redacted(&response, String::from_utf8_lossy(&body).trim());
@@ -357,7 +366,8 @@ impl Api {
 
 /// Method and URL for messages, without user, password and query.
 fn request_line(request: &Request) -> String {
-    let (method, url) = (&request.method, &request.url);
+    let method = &request.method;
+    let url = &request.url;
     format!(
         "{method} {}://{}",
         url.scheme(),

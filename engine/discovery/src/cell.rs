@@ -70,9 +70,9 @@ pub(crate) struct SourceCell {
     pub(crate) groups: Mutex<Option<Vec<Arc<TargetGroup>>>>,
     /// The files of a `file_sd_configs` entry, with their times of modification.
     pub(crate) files: Mutex<Vec<(String, SystemTime)>>,
-    /// The objects of `kubernetes_monitors`, once it has read them.
+    /// The states of the objects of `kubernetes_monitors`; `None` until the source has read them.
     pub(crate) monitors: Mutex<Option<Arc<[MonitorStatus]>>>,
-    history: Mutex<SourceStatus>,
+    last_status: Mutex<SourceStatus>,
     /// The current error of each failing part of the source, such as one watch.
     errors: Mutex<BTreeMap<String, String>>,
     subscribers: Mutex<BTreeMap<String, Arc<Subscriber>>>,
@@ -115,8 +115,9 @@ impl SourceCell {
         let targets = count_targets(&groups);
         let mut current = lock(&self.groups);
         let former = (current.as_ref() != Some(&groups)).then(|| current.replace(groups));
-        let mut history = lock(&self.history);
-        (history.targets, history.last_success) = (targets, Some(SystemTime::now()));
+        let mut history = lock(&self.last_status);
+        history.targets = targets;
+        history.last_success = Some(SystemTime::now());
         drop((current, history));
         if former.is_some() {
             for job in lock(&self.subscribers).values() {
@@ -127,13 +128,13 @@ impl SourceCell {
 
     /// Counts a failure of `part` of the source, such as one watch. Logs it unless it repeats that
     /// part's current error.
-    pub(crate) fn failed(&self, part: &str, message: &str) {
+    pub(crate) fn record_failure(&self, part: &str, message: &str) {
         for job in lock(&self.subscribers).values() {
             job.series
                 .counter(&REFRESH_FAILURES, &self.labels(job))
                 .fetch_add(1, Relaxed);
         }
-        let mut history = lock(&self.history);
+        let mut history = lock(&self.last_status);
         history.failures += 1;
         history.last_failure = Some(SystemTime::now());
         let kept = if history.targets > 0 {
@@ -153,7 +154,7 @@ impl SourceCell {
         }
     }
 
-    pub(crate) fn recovered(&self, part: &str) {
+    pub(crate) fn record_recovery(&self, part: &str) {
         let mut errors = lock(&self.errors);
         if errors.remove(part).is_some() && errors.is_empty() {
             tracing::info!(source = self.description, "{}_sd works again", self.kind);
@@ -161,8 +162,8 @@ impl SourceCell {
     }
 
     /// Records one refresh of a source that polls.
-    pub(crate) fn refreshed(&self, took: Duration, error: Option<&Error>) {
-        lock(&self.history).last_duration = took;
+    pub(crate) fn record_refresh(&self, took: Duration, error: Option<&Error>) {
+        lock(&self.last_status).last_duration = took;
         self.counters
             .series
             .observe(&REFRESH_HISTOGRAM, &[("mechanism", self.kind)], took);
@@ -171,19 +172,19 @@ impl SourceCell {
                 .observe(&REFRESH_DURATION, &self.labels(job), took);
         }
         match error {
-            Some(error) => self.failed("", &error.message),
-            None => self.recovered(""),
+            Some(error) => self.record_failure("", &error.message),
+            None => self.record_recovery(""),
         }
     }
 
     pub(crate) fn has_only_failed(&self) -> bool {
-        let history = lock(&self.history);
+        let history = lock(&self.last_status);
         history.failures > 0 && history.last_success.is_none()
     }
 
     pub(crate) fn status(&self) -> SourceStatus {
         let error = lock(&self.errors).values().next().cloned();
-        let history = lock(&self.history).clone();
+        let history = lock(&self.last_status).clone();
         SourceStatus {
             kind: self.kind,
             description: self.description.clone(),

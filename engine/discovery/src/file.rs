@@ -18,7 +18,7 @@ use std::time::{Duration, Instant};
 use tokio::sync::{Notify, Semaphore};
 
 /// How long to wait for further changes after one is noticed, before the files are read.
-const SETTLE: Duration = Duration::from_millis(50);
+const SETTLE_TIME: Duration = Duration::from_millis(50);
 
 /// The pause after a read, as a multiple of the time the read took. It keeps a large, constantly
 /// changing file from using a whole core.
@@ -54,7 +54,8 @@ pub(super) async fn run(config: FileSdConfig, cell: Arc<SourceCell>, shared: Fil
     let mut watched = shared.watcher.subscribe(&config.files, changed.clone());
     let mut known = Files::new();
     loop {
-        let (patterns, state) = (config.files.clone(), cell.clone());
+        let patterns = config.files.clone();
+        let state = cell.clone();
         let reading = move || {
             // Renew the watches before reading, so that no change is missed.
             watched.renew();
@@ -82,7 +83,7 @@ pub(super) async fn run(config: FileSdConfig, cell: Arc<SourceCell>, shared: Fil
             .await
             .is_ok()
         {
-            tokio::time::sleep(SETTLE).await;
+            tokio::time::sleep(SETTLE_TIME).await;
         }
     }
 }
@@ -95,7 +96,8 @@ fn read_all(patterns: &[PathBuf], mut known: Files, cell: &SourceCell) -> Files 
         .flat_map(|pattern| files_matching(pattern))
         .collect();
     let mut files = Files::new();
-    let (mut times, mut errors) = (Vec::new(), Vec::new());
+    let mut times = Vec::new();
+    let mut errors = Vec::new();
     for path in paths {
         if let Ok(time) = path.metadata().and_then(|metadata| metadata.modified()) {
             times.push((path.display().to_string(), time));
@@ -109,8 +111,8 @@ fn read_all(patterns: &[PathBuf], mut known: Files, cell: &SourceCell) -> Files 
     }
     *lock(&cell.files) = times;
     match errors.is_empty() {
-        true => cell.recovered(""),
-        false => cell.failed("", &errors.join("; ")),
+        true => cell.record_recovery(""),
+        false => cell.record_failure("", &errors.join("; ")),
     }
     files
 }

@@ -20,11 +20,11 @@ const BODY_BYTES_MAX: usize = 256 << 20;
 /// If the number of targets is limited, the body size is limited to this many bytes per target.
 const BODY_BYTES_PER_TARGET: usize = 4 << 10;
 /// How much of the body of a non-200 response is read.
-const REFUSAL_BYTES: usize = 1 << 10;
+const ERROR_BODY_BYTES_MAX: usize = 1 << 10;
 /// Bodies up to this size are parsed on the control thread, which takes less than a millisecond.
 const SMALL_BODY_BYTES: usize = 64 << 10;
 /// The timeout for reading the body of a non-200 response.
-const REFUSAL_TIMEOUT: Duration = Duration::from_secs(1);
+const ERROR_BODY_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Polls the URL of one `http_sd_configs` entry until the task is aborted.
 pub(crate) async fn run(config: HttpSdConfig, cell: Arc<SourceCell>) {
@@ -35,7 +35,7 @@ pub(crate) async fn run(config: HttpSdConfig, cell: Arc<SourceCell>) {
     let mut schedule = Schedule::default();
     loop {
         let began = Instant::now();
-        let error = match ask(&client, &config, &shown, known.clone()).await {
+        let error = match fetch_groups(&client, &config, &shown, known.clone()).await {
             Ok(parsed) => {
                 cell.publish(parsed.groups.clone());
                 known = Some(Arc::new(parsed));
@@ -46,7 +46,7 @@ pub(crate) async fn run(config: HttpSdConfig, cell: Arc<SourceCell>) {
                 Some(Error::from(cause))
             }
         };
-        cell.refreshed(began.elapsed(), error.as_ref());
+        cell.record_refresh(began.elapsed(), error.as_ref());
         schedule.advance(refresh, began.elapsed(), error.as_ref());
         tokio::time::sleep(schedule.pause).await;
     }
@@ -66,17 +66,21 @@ async fn download(client: &Client, config: &HttpSdConfig) -> Result<Vec<u8>, Str
         .send(request)
         .await
         .map_err(|failure| failure.message)?;
-    let (status, mut body) = (response.status, Vec::new());
+    let status = response.status;
+    let mut body = Vec::new();
     if status != 200 {
         // Report the status even if the body never arrives.
-        let _ =
-            tokio::time::timeout(REFUSAL_TIMEOUT, response.read(&mut body, REFUSAL_BYTES)).await;
+        let _ = tokio::time::timeout(
+            ERROR_BODY_TIMEOUT,
+            response.read(&mut body, ERROR_BODY_BYTES_MAX),
+        )
+        .await;
         let complaint = explain::tls_complaint(status.as_u16(), &String::from_utf8_lossy(&body));
         let advice = client.advice(&response).or(complaint.map(str::to_owned));
         let advice = advice
             .map(|advice| format!(": {advice}"))
             .unwrap_or_default();
-        return Err(format!("the answer is {status}, not 200{advice}"));
+        return Err(format!("the response is {status}, not 200{advice}"));
     }
     let content_type = response.header("content-type").unwrap_or_default();
     if !is_json(content_type) {
@@ -91,11 +95,11 @@ async fn download(client: &Client, config: &HttpSdConfig) -> Result<Vec<u8>, Str
     });
     match response.read(&mut body, bytes_max).await? {
         true => Ok(body),
-        false => Err(format!("the answer is larger than {bytes_max} bytes")),
+        false => Err(format!("the response is larger than {bytes_max} bytes")),
     }
 }
 
-async fn ask(
+async fn fetch_groups(
     client: &Client,
     config: &HttpSdConfig,
     shown: &str,
@@ -105,7 +109,8 @@ async fn ask(
     let body = tokio::time::timeout(timeout, download(client, config)).await;
     let mut body =
         body.map_err(|_| "timed out: no complete response within `refresh_interval`")??;
-    let (origin, targets_max) = (shown.to_owned(), config.targets_max);
+    let origin = shown.to_owned();
+    let targets_max = config.targets_max;
     let is_small = body.len() <= SMALL_BODY_BYTES;
     let mut reading = move || {
         ParsedGroups::read(&mut body, before.as_deref(), |body| {
@@ -114,7 +119,7 @@ async fn ask(
             let targets = count_targets(&groups);
             match targets_max {
                 Some(most) if targets as u64 > most => Err(format!(
-                    "the answer has {targets} targets; at most {most} are allowed"
+                    "the response has {targets} targets; at most {most} are allowed"
                 )),
                 _ => Ok(groups),
             }

@@ -16,13 +16,13 @@ use tokio::time::{Instant, sleep_until};
 /// Shortest time between two updates of a job.
 const UPDATE_PAUSE: Duration = Duration::from_millis(250);
 
-/// How long a job keeps its old targets while it waits for newly added sources to answer. Without
+/// How long a job keeps its old targets while it waits for newly added sources to respond. Without
 /// this, a reload would make targets vanish for a moment.
-const HOLD: Duration = Duration::from_secs(5);
+const HOLD_TIME: Duration = Duration::from_secs(5);
 /// How long a job keeps its old targets while it waits for newly added sources, if it uses a
 /// discovery mechanism other than `file` and `http`. The first listing of those mechanisms may take
 /// many requests.
-const HOLD_REGISTERED: Duration = Duration::from_secs(60);
+const HOLD_TIME_REGISTERED: Duration = Duration::from_secs(60);
 
 /// A snapshot of all target groups of a job.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -32,7 +32,7 @@ pub struct JobUpdate {
     /// The groups in configuration order, replacing those of the previous update. Unchanged groups
     /// are the same `Arc`s.
     pub groups: Vec<Arc<TargetGroup>>,
-    /// Whether every source of the job has answered at least once.
+    /// Whether every source of the job has responded at least once.
     pub complete: bool,
 }
 
@@ -84,8 +84,8 @@ struct Inputs {
     config: Arc<ScrapeConfig>,
     /// Incremented whenever the job's sources or static groups change.
     generation: u64,
-    hold: Duration,
-    statics: Vec<Arc<TargetGroup>>,
+    hold_time: Duration,
+    static_groups: Vec<Arc<TargetGroup>>,
     cells: Vec<Arc<SourceCell>>,
 }
 
@@ -103,8 +103,8 @@ impl Job {
         let (inputs, receiver) = watch::channel(Inputs {
             config: config.clone(),
             generation: 0,
-            hold: HOLD,
-            statics: Vec::new(),
+            hold_time: HOLD_TIME,
+            static_groups: Vec::new(),
             cells: Vec::new(),
         });
         let collector = Collector {
@@ -132,7 +132,9 @@ impl Job {
         }
         let former = self.inputs.borrow().clone();
         if former.generation > 0 && has_same_sources(&former.config, config) {
-            return (self.inputs).send_modify(|inputs| inputs.config = config.clone());
+            return self
+                .inputs
+                .send_modify(|inputs| inputs.config = config.clone());
         }
         for cell in &former.cells {
             if !cells.iter().any(|kept| Arc::ptr_eq(kept, cell)) {
@@ -140,15 +142,15 @@ impl Job {
             }
         }
         let hold = if config.sd_configs.is_empty() {
-            HOLD
+            HOLD_TIME
         } else {
-            HOLD_REGISTERED
+            HOLD_TIME_REGISTERED
         };
         self.inputs.send_replace(Inputs {
             config: config.clone(),
             generation: former.generation + 1,
-            hold,
-            statics: static_groups(config),
+            hold_time: hold,
+            static_groups: static_groups(config),
             cells,
         });
         self.subscriber.wake.notify_one();
@@ -214,7 +216,7 @@ impl Collector {
             if inputs.generation != generation {
                 generation = inputs.generation;
                 // Before the first update there are no old targets to keep.
-                hold_until = sent.is_some().then(|| Instant::now() + inputs.hold);
+                hold_until = sent.is_some().then(|| Instant::now() + inputs.hold_time);
             }
             let is_new = |cell| !former.iter().any(|other| Arc::ptr_eq(other, cell));
             let awaits_new = inputs
@@ -229,7 +231,10 @@ impl Collector {
             }
             hold_until = None;
             former = inputs.cells;
-            if (sent.as_ref()).is_some_and(|(of, sent)| *of == generation && *sent == update) {
+            if sent
+                .as_ref()
+                .is_some_and(|(of, sent)| *of == generation && *sent == update)
+            {
                 continue;
             }
             self.job
@@ -249,7 +254,7 @@ impl Collector {
     }
 
     fn update(&self, inputs: &Inputs) -> JobUpdate {
-        let mut groups = inputs.statics.clone();
+        let mut groups = inputs.static_groups.clone();
         let mut complete = true;
         for cell in &inputs.cells {
             match &*lock(&cell.groups) {

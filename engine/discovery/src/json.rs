@@ -60,7 +60,7 @@ impl Json for Value {
             Value::Array(items) => items,
             Value::Null => &[],
             Value::String(text) if text.is_empty() => &[],
-            one => std::slice::from_ref(one),
+            value => std::slice::from_ref(value),
         }
     }
 

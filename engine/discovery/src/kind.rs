@@ -36,24 +36,29 @@ pub(crate) fn find(name: &str) -> Option<&'static Kind> {
     lock(&KINDS).get(name).copied()
 }
 
+/// The metrics that all kinds share, followed by those of each registered kind.
+pub fn all_metrics() -> Vec<&'static Metric> {
+    let mut all = metrics::COMMON.to_vec();
+    for metric in lock(&KINDS).values().flat_map(|kind| kind.metrics) {
+        if all.iter().all(|other| other.name != metric.name) {
+            all.push(metric);
+        }
+    }
+    all
+}
+
 const INTRODUCTION: &str = "\
 # Kinds of discovery
 
 This page is made from the tables that the reader checks against. [discovery.md](discovery.md) says
 what all kinds have in common; static, file and HTTP discovery are in
-[configuration.md](configuration.md).
-
-## Metrics of all kinds
+[configuration.md](configuration.md), and the metrics in [metrics.md](metrics.md).
 ";
 
 /// The reference page of all registered kinds, in Markdown.
 pub fn reference() -> String {
     let mut page = INTRODUCTION.to_owned();
-    write_metrics(&mut page, metrics::COMMON);
-    for Kind {
-        schema, metrics, ..
-    } in lock(&KINDS).values()
-    {
+    for Kind { schema, .. } in lock(&KINDS).values() {
         let _ = write!(
             page,
             "\n## `{}`\n\n{}\n\n",
@@ -67,22 +72,8 @@ pub fn reference() -> String {
             Http::Tls => "\nIt also has [`tls_config`](http-client.md).\n",
             Http::None => "",
         });
-        write_metrics(&mut page, metrics);
     }
     page
-}
-
-fn write_metrics(page: &mut String, metrics: &[&Metric]) {
-    if !metrics.is_empty() {
-        page.push_str("\n| Metric | Type | Meaning |\n| --- | --- | --- |\n");
-    }
-    for Metric { name, kind, help } in metrics {
-        let _ = writeln!(
-            page,
-            "| `{name}` | {} | {help} |",
-            format!("{kind:?}").to_lowercase()
-        );
-    }
 }
 
 fn write_keys(page: &mut String, parent: &str, keys: &[Key]) {
@@ -110,7 +101,8 @@ fn write_keys(page: &mut String, parent: &str, keys: &[Key]) {
             REQUIRED => REQUIRED,
             value => &format!("`{value}`"),
         };
-        let (name, effect) = ([parent, key.name].concat(), key.effect);
+        let name = [parent, key.name].concat();
+        let effect = key.effect;
         let note = if key.may_be_stored {
             ""
         } else {

@@ -34,6 +34,8 @@ pub use cell::{SourceStatus, State};
 pub use job::JobUpdate;
 #[doc(hidden)]
 pub use job::has_same_sources;
+#[doc(hidden)]
+pub use kind::all_metrics;
 pub use kind::{reference, register};
 pub use manager::Discovery;
 pub use metrics::Counters;

@@ -4,7 +4,7 @@
 use crate::cell::SourceCell;
 use crate::job::{Job, JobUpdate, Updates};
 use crate::metrics::Counters;
-use crate::source::{Environment, Source};
+use crate::source::{SharedState, Source};
 use crate::status::Status;
 use crate::sync::AbortOnDrop;
 use crate::{file, http, kind};
@@ -90,7 +90,7 @@ pub struct Discovery {
     updates: Updates,
     counters: Arc<Counters>,
     files: file::FileContext,
-    environment: Environment,
+    environment: SharedState,
     /// The thread that runs all discovery mechanisms except `file` and `http`. It is started when
     /// it is first needed.
     thread: Option<Background>,
@@ -112,7 +112,7 @@ impl Discovery {
             updates,
             files: file::FileContext::new(&counters),
             counters,
-            environment: Environment::default(),
+            environment: SharedState::default(),
             thread: None,
         }
     }
@@ -234,8 +234,8 @@ impl Discovery {
 
 #[doc(hidden)]
 impl Discovery {
-    /// Like [`Discovery::new`], but each update comes with the settings whose sources found its
-    /// groups. After a reload those can be earlier settings.
+    /// Like [`Discovery::new`], but each update comes with the job settings under which its groups
+    /// were discovered. Just after a reload, those can be the earlier settings.
     pub fn with_settings(updates: mpsc::Sender<(JobUpdate, Arc<ScrapeConfig>)>) -> Self {
         Self::sending_to(Updates::WithSettings(updates))
     }
@@ -243,6 +243,6 @@ impl Discovery {
     /// For tests: sends the requests of all sources except `file` and `http` to `origin`, with
     /// their intended origin in the header `x-origin`.
     pub fn divert_requests(&mut self, origin: &str) {
-        self.environment.diversion = Some(origin.to_owned());
+        self.environment.origin_override = Some(origin.to_owned());
     }
 }

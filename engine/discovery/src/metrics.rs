@@ -129,9 +129,9 @@ impl Sample {
 }
 
 /// How many of the most recent durations are used to compute quantiles.
-const RECENT: usize = 32;
+const RECENT_DURATIONS_MAX: usize = 32;
 /// The upper bounds of a histogram's buckets, in seconds.
-const BOUNDS: [f64; 4] = [0.01, 0.1, 1.0, 10.0];
+const BUCKET_BOUNDS: [f64; 4] = [0.01, 0.1, 1.0, 10.0];
 
 #[derive(Debug)]
 struct Series {
@@ -139,7 +139,7 @@ struct Series {
     count: Arc<AtomicU64>,
     sum: f64,
     recent_us: Vec<u64>,
-    buckets: [u64; BOUNDS.len()],
+    buckets: [u64; BUCKET_BOUNDS.len()],
 }
 
 /// A small set of metric series, each created on first use.
@@ -189,9 +189,9 @@ impl Registry {
         let series = find(&mut all, metric, labels);
         series.count.fetch_add(1, Relaxed);
         series.sum += took.as_secs_f64();
-        series.recent_us.truncate(RECENT - 1);
+        series.recent_us.truncate(RECENT_DURATIONS_MAX - 1);
         series.recent_us.insert(0, took.as_micros() as u64);
-        for (count, bound) in series.buckets.iter_mut().zip(BOUNDS) {
+        for (count, bound) in series.buckets.iter_mut().zip(BUCKET_BOUNDS) {
             *count += u64::from(took.as_secs_f64() <= bound);
         }
     }
@@ -227,7 +227,7 @@ impl Series {
                 }
             }
             MetricType::Histogram => {
-                for (count, bound) in self.buckets.into_iter().zip(BOUNDS) {
+                for (count, bound) in self.buckets.into_iter().zip(BUCKET_BOUNDS) {
                     add("_bucket", Some(("le", bound.to_string())), count as f64);
                 }
                 add("_bucket", Some(("le", "+Inf".to_owned())), count);

@@ -5,20 +5,20 @@ use crate::metrics::{Metric, MetricType, Sample};
 use serde_json::{Value, json};
 
 /// Counts the objects in each state.
-pub static COUNT: Metric = Metric {
+pub static MONITORS_METRIC: Metric = Metric {
     name: "ringscrape_kubernetes_monitors",
     kind: MetricType::Gauge,
     help: "ServiceMonitors, PodMonitors, Probes and ScrapeConfigs, by `state`.",
 };
 
 /// Names the objects that need attention.
-pub static PROBLEM: Metric = Metric {
+pub static MONITOR_PROBLEM_METRIC: Metric = Metric {
     name: "ringscrape_kubernetes_monitor_problem",
     kind: MetricType::Gauge,
     help: "1 for each `object` whose `state` is `refused` or `stale`.",
 };
 
-/// What became of an object, the worst first.
+/// The state of one of the Prometheus Operator's objects. The worst states come first.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum MonitorState {
     /// It has no jobs, and will have none until something is corrected.
@@ -64,7 +64,7 @@ impl MonitorState {
 pub struct MonitorStatus {
     /// `KIND/NAMESPACE/NAME`, with which the names of its jobs begin.
     pub name: String,
-    /// What became of it.
+    /// The object's state.
     pub state: MonitorState,
     /// Why it is in this state; empty if it is accepted. Contains no secrets.
     pub reason: String,
@@ -85,15 +85,21 @@ impl MonitorStatus {
 
 pub(crate) fn collect(monitors: &[MonitorStatus], into: &mut Vec<Sample>) {
     for state in MonitorState::ALL {
-        let count = monitors.iter().filter(|one| one.state == state).count();
+        let count = monitors
+            .iter()
+            .filter(|monitor| monitor.state == state)
+            .count();
         into.push(Sample::new(
-            &COUNT,
+            &MONITORS_METRIC,
             &[("state", state.name())],
             count as f64,
         ));
     }
-    for one in monitors.iter().filter(|one| one.state.is_problem()) {
-        let labels = [("object", one.name.as_str()), ("state", one.state.name())];
-        into.push(Sample::new(&PROBLEM, &labels, 1.0));
+    for monitor in monitors.iter().filter(|monitor| monitor.state.is_problem()) {
+        let labels = [
+            ("object", monitor.name.as_str()),
+            ("state", monitor.state.name()),
+        ];
+        into.push(Sample::new(&MONITOR_PROBLEM_METRIC, &labels, 1.0));
     }
 }

@@ -14,27 +14,27 @@ use std::time::Duration;
 use tokio::sync::mpsc;
 use tokio::time::{Instant, timeout_at};
 
-/// Runs discovery for one job until all its sources have answered or `patience` has passed. Returns
-/// its targets and whether all sources have answered.
+/// Runs discovery for one job until all its sources have responded or `timeout` has passed. Returns
+/// its targets and whether all sources have responded.
 ///
 /// # Errors
 /// Fails if a tokio runtime cannot be created.
-pub fn find_once(job: &Arc<ScrapeConfig>, patience: Duration) -> io::Result<(JobTargets, bool)> {
-    let (mut targets, sources) = find_all_once(std::slice::from_ref(job), patience)?;
+pub fn find_once(job: &Arc<ScrapeConfig>, timeout: Duration) -> io::Result<(JobTargets, bool)> {
+    let (mut targets, sources) = find_all_once(std::slice::from_ref(job), timeout)?;
     Ok((
         targets.remove(0),
         sources.iter().all(|source| source.last_success.is_some()),
     ))
 }
 
-/// Runs discovery until all sources have answered or `patience` has passed. Returns the targets of
+/// Runs discovery until all sources have responded or `timeout` has passed. Returns the targets of
 /// each job and the status of each source.
 ///
 /// # Errors
 /// Fails if a tokio runtime cannot be created.
 pub fn find_all_once(
     jobs: &[Arc<ScrapeConfig>],
-    patience: Duration,
+    timeout: Duration,
 ) -> io::Result<(Vec<JobTargets>, Vec<SourceStatus>)> {
     let runtime = tokio::runtime::Builder::new_current_thread()
         .enable_all()
@@ -44,7 +44,7 @@ pub fn find_all_once(
         let (sender, mut updates) = mpsc::channel(1);
         let mut discovery = Discovery::new(sender);
         discovery.apply(jobs);
-        let end = Instant::now() + patience;
+        let end = Instant::now() + timeout;
         while latest
             .iter()
             .flatten()
@@ -69,7 +69,7 @@ pub fn find_all_once(
 /// Checks a job's `file_sd_configs`. Returns a message for each invalid file and each pattern that
 /// matches no file.
 pub fn check_files(job: &ScrapeConfig) -> Vec<(PathBuf, String)> {
-    let patterns = job.file_sd_configs.iter().flat_map(|one| &one.files);
+    let patterns = job.file_sd_configs.iter().flat_map(|config| &config.files);
     let of_pattern = |pattern: &PathBuf| {
         let files = files_matching(pattern);
         if files.is_empty() {

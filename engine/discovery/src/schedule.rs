@@ -51,7 +51,7 @@ impl Backoff {
 #[derive(Debug, Default)]
 pub(crate) struct Schedule {
     backoff: Backoff,
-    is_spread: bool,
+    has_added_jitter: bool,
     /// The time to wait before the next refresh.
     pub(crate) pause: Duration,
 }
@@ -66,7 +66,7 @@ impl Schedule {
         }
         self.backoff.reset();
         self.pause = interval.saturating_sub(took);
-        if !std::mem::replace(&mut self.is_spread, true) {
+        if !std::mem::replace(&mut self.has_added_jitter, true) {
             self.pause += jitter(interval);
         }
     }

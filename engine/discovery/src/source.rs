@@ -34,13 +34,13 @@ type ListTargets = for<'a> fn(&'a Source, &'a Api) -> BoxFuture<'a, Result<Vec<T
 
 /// State shared by all sources of one `Discovery`.
 #[derive(Debug, Clone, Default)]
-pub(crate) struct Environment {
+pub(crate) struct SharedState {
     values: Arc<Mutex<Vec<Arc<dyn Any + Send + Sync>>>>,
     /// In tests, the origin to which all requests are diverted.
-    pub(crate) diversion: Option<String>,
+    pub(crate) origin_override: Option<String>,
 }
 
-impl Environment {
+impl SharedState {
     pub(crate) fn shared<T: Default + Send + Sync + 'static>(&self) -> Arc<T> {
         let mut values = lock(&self.values);
         let known = values
@@ -62,7 +62,7 @@ pub struct Source(Arc<Inner>);
 struct Inner {
     config: SdConfig,
     cell: Arc<SourceCell>,
-    environment: Environment,
+    environment: SharedState,
     schedule: Mutex<Schedule>,
     byte_budget: Arc<AtomicI64>,
     /// The counter `prometheus_sd_KIND_failures_total` of this discovery mechanism, if it has one.
@@ -82,7 +82,7 @@ impl Source {
         config: SdConfig,
         metrics: &[&'static Metric],
         cell: Arc<SourceCell>,
-        environment: Environment,
+        environment: SharedState,
     ) -> Self {
         let mut failures = Arc::default();
         // Create the failure counters at 0, because otherwise alerts would miss the first failure.
@@ -138,7 +138,7 @@ impl Source {
             client,
             self.is_stored(),
             self.0.byte_budget.clone(),
-            self.0.environment.diversion.clone(),
+            self.0.environment.origin_override.clone(),
         )
     }
 
@@ -203,9 +203,10 @@ impl Source {
                 }),
                 Err(_) => Some(format!("the refresh took more than {REFRESH_TIMEOUT:?}").into()),
             };
-            let (took, interval) = (began.elapsed(), self.duration("refresh_interval"));
+            let took = began.elapsed();
+            let interval = self.duration("refresh_interval");
             self.0.failures.fetch_add(error.is_some().into(), Relaxed);
-            self.0.cell.refreshed(took, error.as_ref());
+            self.0.cell.record_refresh(took, error.as_ref());
             lock(&self.0.schedule).advance(interval, took, error.as_ref());
             error.is_none()
         })
@@ -219,7 +220,7 @@ impl Source {
             let targets = count_targets(&groups);
             if targets as u64 > most {
                 let message = format!("there are {targets} targets; at most {most} are allowed");
-                return self.0.cell.failed(PART, &message);
+                return self.0.cell.record_failure(PART, &message);
             }
             self.recovered(PART);
         }
@@ -229,12 +230,12 @@ impl Source {
     /// Marks a part of the source, such as one watch, as failing until `recovered` is called for
     /// it.
     pub fn failed(&self, part: &str, error: &Error) {
-        self.0.cell.failed(part, &self.redacted(error));
+        self.0.cell.record_failure(part, &self.redacted(error));
     }
 
     /// Clears the error of a part of the source that works again or no longer exists.
     pub fn recovered(&self, part: &str) {
-        self.0.cell.recovered(part);
+        self.0.cell.record_recovery(part);
     }
 
     fn redacted(&self, error: &Error) -> String {
@@ -280,8 +281,9 @@ impl Source {
 
 #[doc(hidden)]
 impl Source {
-    /// A source with the same settings and counters, for a task that may outlive this one. It does
-    /// not keep this one's targets in memory, and what it publishes reaches no job.
+    /// A copy of the source with the same settings and counters, for a task that may outlive the
+    /// original. It does not keep the original's targets in memory, and what it publishes reaches
+    /// no job.
     pub fn detached(&self) -> Self {
         let inner = &*self.0;
         let counters = inner.cell.counters.clone();

@@ -85,7 +85,8 @@ impl Status {
         }
         for job in &self.jobs {
             let labels = [("config", job.job_name.as_str()), NAME];
-            let (targets, updated_ms) = (job.targets.load(Relaxed), job.updated_ms.load(Relaxed));
+            let targets = job.targets.load(Relaxed);
+            let updated_ms = job.updated_ms.load(Relaxed);
             samples.push(Sample::new(&metrics::DISCOVERED, &labels, targets as f64));
             samples.push(Sample::new(
                 &metrics::LAST_UPDATE,

@@ -215,7 +215,7 @@ async fn a_source_goes_on_through_a_reload() {
     updates.until(&["a:1"]).await;
     discovery.apply(&job("  sample_limit: 5\n").scrape_configs);
     updates.none().await;
-    // While a new source does not answer, the old targets stay and new static targets are held
+    // While a new source does not respond, the old targets stay and new static targets are held
     // back.
     let (silent, _server) = serve(Arc::default(), Arc::default());
     let with_http = format!(
@@ -230,8 +230,9 @@ async fn a_source_goes_on_through_a_reload() {
     );
 }
 
-/// Responds to each request with the contents of `answer`, and stores the latest one in `request`.
-fn serve(answer: Arc<Mutex<String>>, request: Arc<Mutex<String>>) -> (String, Server) {
+/// Responds to each request with the contents of `response`, and stores the latest one in
+/// `request`.
+fn serve(response: Arc<Mutex<String>>, request: Arc<Mutex<String>>) -> (String, Server) {
     let server = Server::start(&[[127, 0, 0, 1].into()], 0, move |sent, stream| {
         let headers = sent
             .headers
@@ -244,7 +245,7 @@ fn serve(answer: Arc<Mutex<String>>, request: Arc<Mutex<String>>) -> (String, Se
             String::from_iter(headers)
         );
         *request.lock().unwrap() = text.to_ascii_lowercase();
-        let text = answer.lock().unwrap().clone();
+        let text = response.lock().unwrap().clone();
         stream.write_all(text.as_bytes())?;
         Ok(if text.is_empty() {
             After::KeepAlive
@@ -266,9 +267,9 @@ fn response(status: &str, content_type: &str, body: &str) -> String {
 #[tokio::test]
 async fn services_are_asked_and_bad_answers_keep_the_targets() {
     let first = response("200 OK", "application/json", r#"[{"targets": ["a:1"]}]"#);
-    let answer = Arc::new(Mutex::new(first));
+    let reply = Arc::new(Mutex::new(first));
     let request = Arc::new(Mutex::new(String::new()));
-    let (url, _server) = serve(answer.clone(), request.clone());
+    let (url, _server) = serve(reply.clone(), request.clone());
     let with_password = url.replace("http://", "http://user:secret@");
     let (discovery, mut updates) = start(&config(&format!(
         "scrape_configs:\n- job_name: a\n  http_sd_configs:\n  - url: {with_password}\n    \
@@ -295,7 +296,7 @@ async fn services_are_asked_and_bad_answers_keep_the_targets() {
         "nonsense\r\n\r\n".to_owned(),
     ] {
         let before = failures();
-        *answer.lock().unwrap() = bad;
+        *reply.lock().unwrap() = bad;
         // Wait for two failures, since the first may come from a request that began before the
         // change.
         let failing = async {
@@ -308,7 +309,7 @@ async fn services_are_asked_and_bad_answers_keep_the_targets() {
             .expect("failures are counted");
         assert!(updates.0.try_recv().is_err());
     }
-    *answer.lock().unwrap() = response("200 OK", "application/json; charset=utf-8", "[]");
+    *reply.lock().unwrap() = response("200 OK", "application/json; charset=utf-8", "[]");
     updates.until(&[]).await;
 }
 

@@ -35,13 +35,13 @@ struct Shared {
 #[derive(Debug, Default)]
 struct Watches {
     /// The subscribers of each watched directory, by canonical path.
-    folders: HashMap<PathBuf, Vec<Interest>>,
+    folders: HashMap<PathBuf, Vec<FolderSubscriber>>,
     /// Directories that were removed or moved, and have to be watched again.
     lost: HashSet<PathBuf>,
 }
 
 #[derive(Debug)]
-struct Interest {
+struct FolderSubscriber {
     subscription: u64,
     /// The glob that a file name in the directory must match.
     pattern: glob::Pattern,
@@ -51,7 +51,8 @@ struct Interest {
 impl Watcher {
     pub(super) fn new(errors: Arc<AtomicU64>) -> Self {
         let watches = Arc::new(Mutex::new(Watches::default()));
-        let (in_thread, event_errors) = (watches.clone(), errors.clone());
+        let in_thread = watches.clone();
+        let event_errors = errors.clone();
         let system = notify::recommended_watcher(move |event: notify::Result<notify::Event>| {
             event_errors.fetch_add(event.is_err().into(), Ordering::Relaxed);
             lock(&in_thread).handle(event);
@@ -75,7 +76,7 @@ impl Watcher {
             shared: self.0.clone(),
             id: self.0.next_id.fetch_add(1, Ordering::Relaxed),
             patterns: patterns.to_vec(),
-            places: BTreeSet::new(),
+            watched_folders: BTreeSet::new(),
             wake,
         }
     }
@@ -104,7 +105,9 @@ impl Watches {
                 EventKind::Remove(_) | EventKind::Modify(ModifyKind::Name(_))
             );
             if let Some(interests) = self.folders.get(path).filter(|_| is_gone) {
-                interests.iter().for_each(|one| one.wake.notify_one());
+                interests
+                    .iter()
+                    .for_each(|interest| interest.wake.notify_one());
                 self.lost.insert(path.clone());
             }
             let (Some(folder), Some(name)) = (path.parent(), path.file_name()) else {
@@ -113,9 +116,13 @@ impl Watches {
             let name = name.to_string_lossy();
             // Names that start with `..` always count: Kubernetes updates a volume by swapping the
             // symlink `..data`, through which all its files are linked.
-            let fits = |one: &&Interest| name.starts_with("..") || one.pattern.matches(&name);
+            let fits = |interest: &&FolderSubscriber| {
+                name.starts_with("..") || interest.pattern.matches(&name)
+            };
             let interests = self.folders.get(folder).into_iter().flatten();
-            interests.filter(fits).for_each(|one| one.wake.notify_one());
+            interests
+                .filter(fits)
+                .for_each(|interest| interest.wake.notify_one());
         }
     }
 
@@ -133,7 +140,7 @@ pub(super) struct Subscription {
     id: u64,
     patterns: Vec<PathBuf>,
     /// The watched directories, each with the glob of the names that matter in it.
-    places: BTreeSet<(PathBuf, String)>,
+    watched_folders: BTreeSet<(PathBuf, String)>,
     wake: Arc<Notify>,
 }
 
@@ -142,30 +149,35 @@ impl Subscription {
     /// files, so that no change is missed. Blocks on file I/O.
     pub(super) fn renew(&mut self) {
         for _ in 0..SETUP_ROUNDS_MAX {
-            let places = self.patterns.iter().flat_map(|pattern| places(pattern));
-            let places: BTreeSet<_> = places.collect();
-            if places == self.places && lock(&self.shared.watches).lost.is_empty() {
+            let places = self
+                .patterns
+                .iter()
+                .flat_map(|pattern| folders_to_watch(pattern));
+            let folders_to_watch: BTreeSet<_> = places.collect();
+            if folders_to_watch == self.watched_folders
+                && lock(&self.shared.watches).lost.is_empty()
+            {
                 return;
             }
-            self.set_watches(places);
+            self.set_watches(folders_to_watch);
         }
     }
 
-    fn set_watches(&mut self, places: BTreeSet<(PathBuf, String)>) {
-        let before = std::mem::replace(&mut self.places, places);
+    fn set_watches(&mut self, folders_to_watch: BTreeSet<(PathBuf, String)>) {
+        let before = std::mem::replace(&mut self.watched_folders, folders_to_watch);
         let mut watches = lock(&self.shared.watches);
         for (folder, _) in &before {
             if let Some(interests) = watches.folders.get_mut(folder) {
-                interests.retain(|one| one.subscription != self.id);
+                interests.retain(|interest| interest.subscription != self.id);
             }
         }
         let mut new = Vec::new();
-        for (folder, name) in &self.places {
+        for (folder, name) in &self.watched_folders {
             let interests = watches.folders.entry(folder.clone()).or_insert_with(|| {
                 new.push(folder.clone());
                 Vec::new()
             });
-            interests.push(Interest {
+            interests.push(FolderSubscriber {
                 subscription: self.id,
                 pattern: glob::Pattern::new(name).unwrap_or_default(),
                 wake: self.wake.clone(),
@@ -182,7 +194,7 @@ impl Subscription {
         });
         new.extend(
             lost.iter()
-                .filter(|one| watches.folders.contains_key(*one))
+                .filter(|path| watches.folders.contains_key(*path))
                 .cloned(),
         );
         drop(watches);
@@ -210,8 +222,8 @@ impl Drop for Subscription {
 }
 
 /// The folders to watch for a pattern, each with the glob of the names that matter in it.
-fn places(pattern: &Path) -> Vec<(PathBuf, String)> {
-    let mut places = Vec::new();
+fn folders_to_watch(pattern: &Path) -> Vec<(PathBuf, String)> {
+    let mut folders_to_watch = Vec::new();
     let start = if pattern.is_absolute() { "/" } else { "." };
     let mut folders = vec![PathBuf::from(start)];
     let parts: Vec<Component<'_>> = pattern
@@ -230,7 +242,7 @@ fn places(pattern: &Path) -> Vec<(PathBuf, String)> {
             if (is_last || is_glob || is_link || !is_folder)
                 && let Ok(real) = folder.canonicalize()
             {
-                places.push((real, name.to_string()));
+                folders_to_watch.push((real, name.to_string()));
             }
             if is_last {
                 continue;
@@ -243,7 +255,7 @@ fn places(pattern: &Path) -> Vec<(PathBuf, String)> {
         }
         folders = next;
     }
-    places
+    folders_to_watch
 }
 
 fn matching_folders(folder: &Path, name: &str) -> Vec<PathBuf> {
@@ -270,7 +282,7 @@ mod tests {
         std::fs::create_dir_all(root.join("a/b2")).unwrap();
         std::os::unix::fs::symlink("a", root.join("link")).unwrap();
         let of = |pattern: &str| {
-            let found = places(&root.join(pattern)).into_iter();
+            let found = folders_to_watch(&root.join(pattern)).into_iter();
             let relative = |(folder, name): (PathBuf, String)| {
                 let folder = folder.strip_prefix(&root).unwrap().display().to_string();
                 (folder, name)

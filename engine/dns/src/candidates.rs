@@ -25,7 +25,7 @@ pub(crate) fn service_candidates(resolver: &resolv_conf::Config, name: &str) -> 
         .get_system_domain()
         .filter(|_| !name.ends_with('.'));
     let own = domain.map(|domain| format!("{name}.{}.", domain.trim_matches('.')));
-    names.extend(own.filter(|own| !names.contains(own)));
+    names.extend(own.filter(|candidate| !names.contains(candidate)));
     names
 }
 

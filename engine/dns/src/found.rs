@@ -25,11 +25,12 @@ impl Family {
 }
 
 /// Alternates the addresses of two families, so that a broken one delays a connection only once.
-pub fn in_turns(
+pub fn interleave(
     first: impl Iterator<Item = SocketAddr>,
     second: impl Iterator<Item = SocketAddr>,
 ) -> Vec<SocketAddr> {
-    let (mut first, mut second) = (first.fuse(), second.fuse());
+    let mut first = first.fuse();
+    let mut second = second.fuse();
     let mut all = Vec::new();
     while let pair @ ([Some(_), _] | [_, Some(_)]) = [first.next(), second.next()] {
         all.extend(pair.into_iter().flatten());
@@ -39,7 +40,7 @@ pub fn in_turns(
 
 /// The addresses of a host name.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Found {
+pub struct HostAddresses {
     /// The addresses in the order in which to try them, with port 0. Not empty.
     pub addresses: Vec<SocketAddr>,
     /// How long they stay valid.
@@ -50,7 +51,7 @@ pub struct Found {
     pub unanswered: Option<Family>,
 }
 
-impl Found {
+impl HostAddresses {
     /// The addresses with `port`.
     pub fn with_port(&self, port: u16) -> impl Iterator<Item = SocketAddr> {
         self.addresses.iter().copied().map(move |mut address| {

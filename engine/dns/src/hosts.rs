@@ -1,8 +1,9 @@
 //! Looks up the addresses of host names for the whole process, on a thread of its own.
 //!
-//! The sources are `/etc/hosts`, then DNS, then the C library if it has others. Nothing is cached.
+//! The sources are `/etc/hosts`, then DNS, then the C library if it has other sources. Nothing is
+//! cached.
 
-pub use crate::found::{Family, Found, LookupError, in_turns};
+pub use crate::found::{Family, HostAddresses, LookupError, interleave};
 pub use crate::sockets::lookup_sockets_max;
 
 use crate::candidates::candidates;
@@ -22,23 +23,23 @@ use tokio::sync::{Semaphore, oneshot};
 use tokio::time::timeout;
 
 /// How long a lookup may take if the caller has no limit of its own.
-const LIMIT: Duration = Duration::from_secs(30);
+const DEFAULT_TIMEOUT: Duration = Duration::from_secs(30);
 /// How long DNS may be silent before the C library is asked too.
 const DNS_HEAD_START: Duration = Duration::from_secs(2);
 /// How long the C library may take once DNS has not supplied the name.
-const C_LIBRARY_LIMIT: Duration = Duration::from_secs(2);
+const C_LIBRARY_TIMEOUT: Duration = Duration::from_secs(2);
 
 static TIERS: LazyLock<Tiers> = LazyLock::new(|| Tiers::new(lookup_sockets_max(*FILES_MAX)));
 /// Each call of the C library blocks a thread.
 static C_LIBRARY_CALLS: Semaphore = Semaphore::const_new(8);
 
 /// Starts a lookup that takes at most `limit`, and calls `done` with its result, usually on another
-/// thread. `known_as` is [`Found::full_name`] of the previous result.
+/// thread. `previous_name` is [`HostAddresses::full_name`] of the previous result.
 pub fn look_up(
     host: Arc<str>,
-    known_as: Option<Arc<str>>,
+    previous_name: Option<Arc<str>>,
     limit: Duration,
-    done: Box<dyn FnOnce(Result<Found, LookupError>) + Send>,
+    done: Box<dyn FnOnce(Result<HostAddresses, LookupError>) + Send>,
 ) {
     let _runtime = match thread() {
         Ok(thread) => thread.enter(),
@@ -49,7 +50,7 @@ pub fn look_up(
     };
     task::spawn(async move {
         let late = |_| LookupError::Failed(format!("no answer from DNS within {limit:?}"));
-        let found = timeout(limit, find(&host, known_as.as_deref())).await;
+        let found = timeout(limit, find(&host, previous_name.as_deref())).await;
         done(found.map_err(late).flatten());
     });
 }
@@ -65,7 +66,7 @@ pub async fn addresses(host: &str, port: u16) -> Result<Vec<SocketAddr>, LookupE
     let (answer, answered) = oneshot::channel();
     // Ignore the error: the caller may have stopped waiting.
     let done = Box::new(|result| drop(answer.send(result)));
-    look_up(host.into(), None, LIMIT, done);
+    look_up(host.into(), None, DEFAULT_TIMEOUT, done);
     let ended = |_| LookupError::Failed("BUG: the lookup ended without a result".to_owned());
     Ok(answered.await.map_err(ended)??.with_port(port).collect())
 }
@@ -78,7 +79,8 @@ fn thread() -> std::io::Result<&'static Background> {
     let started = Background::start("names")?;
     let thread = THREAD.get_or_init(|| started);
     let _runtime = thread.enter();
-    // A thread that a shard starts inherits the shard's one core. Give it those of the main thread.
+    // A thread started by a shard inherits the shard's affinity to one core. Give it the main
+    // thread's cores instead.
     task::spawn(async {
         if let Ok(cores) = sched_getaffinity(Pid::this()) {
             let _ = sched_setaffinity(Pid::from_raw(0), &cores);
@@ -87,13 +89,17 @@ fn thread() -> std::io::Result<&'static Background> {
     Ok(thread)
 }
 
-async fn find(host: &str, known_as: Option<&str>) -> Result<Found, LookupError> {
+async fn find(host: &str, previous_name: Option<&str>) -> Result<HostAddresses, LookupError> {
     // Only the C library reads addresses such as `fe80::1%eth0` and `127.1`.
-    if host.contains('%') || host.bytes().all(|one| one.is_ascii_digit() || one == b'.') {
+    if host.contains('%')
+        || host
+            .bytes()
+            .all(|byte| byte.is_ascii_digit() || byte == b'.')
+    {
         return ask_c_library(host).await.or(Err(LookupError::NoSuchHost));
     }
     let settings = Settings::current().map_err(LookupError::Failed)?;
-    let mut listed = settings.listed(host);
+    let mut listed = settings.hosts_file_addresses(host);
     if listed.is_empty() && host.trim_end_matches('.').eq_ignore_ascii_case("localhost") {
         listed.push((Ipv4Addr::LOCALHOST, 0).into());
         listed.push((Ipv6Addr::LOCALHOST, 0).into());
@@ -108,10 +114,10 @@ async fn find(host: &str, known_as: Option<&str>) -> Result<Found, LookupError> 
         tiers: &TIERS,
         servers: &settings.servers,
         candidates: &candidates(&settings.config, host),
-        known_as,
+        previous_name,
         asks_for_ipv6: !settings.config.no_aaaa,
     };
-    match settings.has_other_sources && known_as.is_none() {
+    match settings.has_other_sources && previous_name.is_none() {
         true => from_either(search.run(), ask_c_library(host)).await,
         false => search.run().await,
     }
@@ -119,10 +125,11 @@ async fn find(host: &str, known_as: Option<&str>) -> Result<Found, LookupError> 
 
 /// Asks DNS, and the C library too if DNS is silent or does not supply the name.
 async fn from_either(
-    dns: impl Future<Output = Result<Found, LookupError>>,
-    c_library: impl Future<Output = Result<Found, LookupError>>,
-) -> Result<Found, LookupError> {
-    let (mut dns, mut c_library) = (pin!(dns), pin!(c_library));
+    dns: impl Future<Output = Result<HostAddresses, LookupError>>,
+    c_library: impl Future<Output = Result<HostAddresses, LookupError>>,
+) -> Result<HostAddresses, LookupError> {
+    let mut dns = pin!(dns);
+    let mut c_library = pin!(c_library);
     let (of_dns, of_c_library) = match timeout(DNS_HEAD_START, &mut dns).await {
         Ok(result) => (result, None),
         Err(_) => tokio::select! {
@@ -137,10 +144,11 @@ async fn from_either(
     let Err(of_dns) = of_dns else {
         return of_dns;
     };
-    let late = || format!("no answer from the C library within {C_LIBRARY_LIMIT:?}");
+    let late = || format!("no answer from the C library within {C_LIBRARY_TIMEOUT:?}");
     let of_c_library = match of_c_library {
         Some(result) => result,
-        None => (timeout(C_LIBRARY_LIMIT, c_library).await)
+        None => timeout(C_LIBRARY_TIMEOUT, c_library)
+            .await
             .unwrap_or_else(|_| Err(LookupError::Failed(late()))),
     };
     // The name does not exist only if both say so.
@@ -150,7 +158,7 @@ async fn from_either(
     })
 }
 
-async fn ask_c_library(host: &str) -> Result<Found, LookupError> {
+async fn ask_c_library(host: &str) -> Result<HostAddresses, LookupError> {
     let permit = C_LIBRARY_CALLS.acquire().await;
     let host = host.to_owned();
     let found = task::blocking(move || {
@@ -180,8 +188,8 @@ fn c_library_error(text: String) -> LookupError {
 }
 
 /// The result for a source that has no TTL, unless `addresses` is empty.
-fn without_ttl(addresses: Vec<SocketAddr>) -> Option<Found> {
-    (!addresses.is_empty()).then_some(Found {
+fn without_ttl(addresses: Vec<SocketAddr>) -> Option<HostAddresses> {
+    (!addresses.is_empty()).then_some(HostAddresses {
         addresses,
         ttl: CHECK_INTERVAL,
         full_name: None,
@@ -216,7 +224,8 @@ mod tests {
 
     #[tokio::test]
     async fn a_name_is_gone_only_if_dns_and_the_c_library_deny_it() {
-        let (denied, failed) = (|| ready(Err(NoSuchHost)), || ready(Err(Failed("x".into()))));
+        let denied = || ready(Err(NoSuchHost));
+        let failed = || ready(Err(Failed("x".into())));
         assert_eq!(from_either(denied(), denied()).await, Err(NoSuchHost));
         assert_eq!(from_either(failed(), denied()).await, failed().await);
         assert_eq!(from_either(denied(), failed()).await, failed().await);

@@ -49,7 +49,9 @@ impl Resolver {
         for candidate in candidates(&self.0, name) {
             match self.ask_in_order(&candidate, kind).await {
                 Ok(None) => {}
-                Ok(Some(records)) => return Ok(records.into_iter().map(|one| one.data).collect()),
+                Ok(Some(records)) => {
+                    return Ok(records.into_iter().map(|record| record.data).collect());
+                }
                 Err(cause) => outcome = Err(format!("cannot look up {candidate}: {cause}")),
             }
         }
@@ -76,7 +78,7 @@ impl Resolver {
 
     /// Gives each server 2 s as Prometheus does, so that a silent one delays the next only briefly.
     /// If none answers, they get `timeout` and `attempts`, because the next search domain may have
-    /// a namesake.
+    /// a different host of the same name.
     async fn ask_in_order(&self, name: &str, kind: RecordType) -> query::Answer {
         let brief = Options::brief(Some(DATAGRAM_BYTES));
         let mut causes = Vec::new();
@@ -140,7 +142,8 @@ mod tests {
             let server = tokio::net::UdpSocket::bind("127.0.0.1:0").await.unwrap();
             let address = server.local_addr().unwrap();
             let resolver = Resolver(resolv_conf::Config::parse(text).unwrap());
-            let (names, mut bytes) = (["a.test.".to_owned()], Vec::with_capacity(512));
+            let names = ["a.test.".to_owned()];
+            let mut bytes = Vec::with_capacity(512);
             tokio::select! {
                 ended = resolver.services_at(address, &names) => panic!("{ended:?}"),
                 _ = server.recv_buf_from(&mut bytes) => {}

@@ -75,10 +75,10 @@ pub(crate) fn ask(
     options: Options,
 ) -> BoxFuture<'_, Answer> {
     Box::pin(async move {
-        let question = Query::query(parse_name(name)?, kind);
+        let request = Query::query(parse_name(name)?, kind);
         let mut failure = None;
         for _ in 0..options.attempts {
-            match timeout(options.timeout, attempt(server, &question, options)).await {
+            match timeout(options.timeout, attempt(server, &request, options)).await {
                 Ok(Ok(records)) => return Ok(records),
                 Ok(Err(cause)) => failure = Some(cause),
                 Err(_) => {}
@@ -90,9 +90,9 @@ pub(crate) fn ask(
 }
 
 /// Asks once, and again without EDNS if the server does not know that (RFC 6891, section 7).
-async fn attempt(server: SocketAddr, question: &Query, mut options: Options) -> Answer {
+async fn attempt(server: SocketAddr, request: &Query, mut options: Options) -> Answer {
     loop {
-        let response = exchange(server, question, options).await;
+        let response = exchange(server, request, options).await;
         let response = response.map_err(|cause| cause.to_string())?;
         let code = response.metadata.response_code;
         let is_not_understood = matches!(code, ResponseCode::FormErr | ResponseCode::NotImp);
@@ -126,10 +126,10 @@ fn answer_in(response: Message, options: Options) -> Answer {
 }
 
 /// Asks over UDP, and over TCP if that response is truncated or damaged.
-async fn exchange(server: SocketAddr, question: &Query, options: Options) -> io::Result<Message> {
+async fn exchange(server: SocketAddr, request: &Query, options: Options) -> io::Result<Message> {
     let mut query = Message::query();
     query.metadata.recursion_desired = true;
-    query.add_query(question.clone());
+    query.add_query(request.clone());
     let plain = query.to_vec().map_err(io::Error::other)?;
     if let Some(bytes) = options.edns_bytes {
         let mut edns = Edns::new();
@@ -148,9 +148,10 @@ async fn exchange(server: SocketAddr, question: &Query, options: Options) -> io:
     if options.is_tcp_only {
         return by_tcp.await;
     }
-    let (socket, damaged) = (sockets::connect(server).await?, Notify::new());
-    // A damaged datagram may be a response that was cut without a mark, or a stray one. So TCP is
-    // tried, and the wait for a proper datagram goes on.
+    let socket = sockets::connect(server).await?;
+    let damaged = Notify::new();
+    // A damaged datagram may be a response that was truncated without the TC flag, or a stray one.
+    // So TCP is tried, and the wait for a proper datagram goes on.
     let mut tcp_error = None;
     let after_damage = async {
         damaged.notified().await;
@@ -401,18 +402,20 @@ mod tests {
         let mut is_first = true;
         let respond = |query: Message| match std::mem::take(&mut is_first) {
             true => vec![
-                changed(&query, |one| one.queries.clear()),
-                changed(&query, |one| one.metadata.message_type = MessageType::Query),
-                changed(&query, |one| {
-                    one.queries[0] = Query::query(Name::root(), RecordType::A)
+                changed(&query, |message| message.queries.clear()),
+                changed(&query, |message| {
+                    message.metadata.message_type = MessageType::Query
                 }),
-                changed(&query, |one| {
-                    one.queries.clear();
-                    one.metadata.response_code = ResponseCode::NXDomain;
+                changed(&query, |message| {
+                    message.queries[0] = Query::query(Name::root(), RecordType::A)
+                }),
+                changed(&query, |message| {
+                    message.queries.clear();
+                    message.metadata.response_code = ResponseCode::NXDomain;
                 }),
                 changed(&query, |_| {})[..30].to_vec(),
             ],
-            false => vec![changed(&query, |one| one.answers.truncate(1))],
+            false => vec![changed(&query, |message| message.answers.truncate(1))],
         };
         assert_eq!(count_by_udp(PATIENT, respond).await, Ok(Some(1)));
     }
@@ -427,10 +430,12 @@ mod tests {
         ] {
             let respond = |query: Message| match (&query.edns, code) {
                 (Some(_), Some(code)) => {
-                    vec![changed(&query, |one| one.metadata.response_code = code)]
+                    vec![changed(&query, |message| {
+                        message.metadata.response_code = code
+                    })]
                 }
                 (Some(_), None) => Vec::new(),
-                (None, _) => vec![changed(&query, |one| one.answers.truncate(1))],
+                (None, _) => vec![changed(&query, |message| message.answers.truncate(1))],
             };
             assert_eq!(count_by_udp(options, respond).await, Ok(Some(expected)));
         }

@@ -1,8 +1,8 @@
 //! Finds a host's addresses in DNS: tries the candidate names in order, each for IPv4 and IPv6.
 
-use crate::found::{Family, Found, LookupError, in_turns};
+use crate::found::{Family, HostAddresses, LookupError, interleave};
 use crate::query::{Answer, parse_name};
-use crate::servers::{Negative, Servers};
+use crate::servers::{NegativeAnswerPolicy, Servers};
 use crate::tiers::Tiers;
 use hickory_resolver::proto::rr::RecordType;
 use std::net::SocketAddr;
@@ -11,15 +11,15 @@ use tokio::time::timeout;
 
 /// How long the AAAA query may take after the A query has settled whether the name exists. Some
 /// name servers and firewalls drop AAAA queries.
-const GRACE: Duration = Duration::from_millis(200);
+const AAAA_GRACE: Duration = Duration::from_millis(200);
 /// How long the A query may take after the AAAA query has found addresses. The host may be
 /// reachable only by IPv4.
-const LONG_GRACE: Duration = Duration::from_secs(2);
+const A_GRACE: Duration = Duration::from_secs(2);
 /// The longest TTL of a result that lacks the answer for one family.
 const PARTIAL_TTL_MAX: Duration = Duration::from_secs(5);
 /// How long the other candidates may take after the name under which the host was known is gone.
 /// Until the search ends, its old addresses can still be used.
-const AFTER_DELETION: Duration = Duration::from_secs(2);
+const TIMEOUT_AFTER_DELETION: Duration = Duration::from_secs(2);
 
 /// One search for a host's addresses.
 pub(crate) struct Search<'a> {
@@ -28,7 +28,7 @@ pub(crate) struct Search<'a> {
     /// The fully qualified names to try.
     pub(crate) candidates: &'a [String],
     /// The candidate that had the addresses the last time.
-    pub(crate) known_as: Option<&'a str>,
+    pub(crate) previous_name: Option<&'a str>,
     pub(crate) asks_for_ipv6: bool,
 }
 
@@ -36,27 +36,31 @@ impl Search<'_> {
     /// Returns the addresses of the first candidate that has any.
     ///
     /// A candidate is passed over when all attempts have failed, as in Go. The exception is
-    /// `known_as`, which alone decides whether DNS fails or the host is gone: if it fails, a later
-    /// search domain must not supply another host of the same short name.
-    pub(crate) async fn run(&self) -> Result<Found, LookupError> {
-        let is_known = |name: &String| Some(name.as_str()) == self.known_as;
+    /// `previous_name`, which alone decides whether DNS fails or the host is gone: if it fails, a
+    /// later search domain must not supply another host of the same short name.
+    pub(crate) async fn run(&self) -> Result<HostAddresses, LookupError> {
+        let is_known = |name: &String| Some(name.as_str()) == self.previous_name;
         let Some(at) = self.candidates.iter().position(is_known) else {
-            return self.first_of(self.candidates, Negative::Hold).await;
+            return self
+                .first_with_addresses(self.candidates, NegativeAnswerPolicy::Hold)
+                .await;
         };
-        // These did not exist the last time either, so a silent name server must not delay each.
+        // The earlier candidates did not exist the last time either, so do not let a silent name
+        // server delay each of them.
         if let Ok(found) = self
-            .first_of(&self.candidates[..at], Negative::Accept)
+            .first_with_addresses(&self.candidates[..at], NegativeAnswerPolicy::Accept)
             .await
         {
             return Ok(found);
         }
         match self
-            .first_of(&self.candidates[at..=at], Negative::Hold)
+            .first_with_addresses(&self.candidates[at..=at], NegativeAnswerPolicy::Hold)
             .await
         {
             Err(LookupError::NoSuchHost) => {
-                let later = self.first_of(&self.candidates[at + 1..], Negative::Hold);
-                let later = timeout(AFTER_DELETION, later);
+                let later = self
+                    .first_with_addresses(&self.candidates[at + 1..], NegativeAnswerPolicy::Hold);
+                let later = timeout(TIMEOUT_AFTER_DELETION, later);
                 let found = later.await.ok().and_then(Result::ok);
                 found.ok_or(LookupError::NoSuchHost)
             }
@@ -64,7 +68,11 @@ impl Search<'_> {
         }
     }
 
-    async fn first_of(&self, names: &[String], negative: Negative) -> Result<Found, LookupError> {
+    async fn first_with_addresses(
+        &self,
+        names: &[String],
+        negative: NegativeAnswerPolicy,
+    ) -> Result<HostAddresses, LookupError> {
         let mut error = LookupError::NoSuchHost;
         // A name that DNS cannot hold, such as one that is too long, does not exist.
         for name in names.iter().filter(|name| parse_name(name).is_ok()) {
@@ -78,14 +86,14 @@ impl Search<'_> {
         Err(error)
     }
 
-    /// Runs one query in the tiers.
-    async fn query(&self, name: &str, kind: RecordType, negative: Negative) -> Answer {
+    /// Runs one query under the concurrency limits of `Tiers`.
+    async fn query(&self, name: &str, kind: RecordType, negative: NegativeAnswerPolicy) -> Answer {
         let start = || self.servers.ask(name, kind, negative);
         self.tiers.run(self.servers.count(), start).await
     }
 
     /// Sends the A and the AAAA query at the same time.
-    async fn ask(&self, name: &str, negative: Negative) -> (Answer, Answer) {
+    async fn ask(&self, name: &str, negative: NegativeAnswerPolicy) -> (Answer, Answer) {
         let mut v4 = Box::pin(self.query(name, RecordType::A, negative));
         if !self.asks_for_ipv6 {
             return (v4.await, Ok(Some(Vec::new())));
@@ -97,14 +105,14 @@ impl Search<'_> {
             v4 = &mut v4 => {
                 let is_settled = matches!(v4, Ok(None)) || addresses(&v4).next().is_some();
                 match is_settled {
-                    true => (v4, timeout(GRACE, v6).await.unwrap_or_else(|_| late("AAAA"))),
+                    true => (v4, timeout(AAAA_GRACE, v6).await.unwrap_or_else(|_| late("AAAA"))),
                     false => (v4, v6.await),
                 }
             }
             v6 = &mut v6 => {
                 let is_found = addresses(&v6).next().is_some();
                 match is_found {
-                    true => (timeout(LONG_GRACE, v4).await.unwrap_or_else(|_| late("A")), v6),
+                    true => (timeout(A_GRACE, v4).await.unwrap_or_else(|_| late("A")), v6),
                     false => (v4.await, v6),
                 }
             }
@@ -118,8 +126,8 @@ fn addresses(answer: &Answer) -> impl Iterator<Item = SocketAddr> {
 }
 
 /// Makes one result of the answers to the A and the AAAA query.
-fn combine(name: &str, v4: Answer, v6: Answer) -> Result<Found, LookupError> {
-    let all = in_turns(addresses(&v4), addresses(&v6));
+fn combine(name: &str, v4: Answer, v6: Answer) -> Result<HostAddresses, LookupError> {
+    let all = interleave(addresses(&v4), addresses(&v6));
     let failed = match (&v4, &v6) {
         (Err(cause), Err(_)) => return Err(LookupError::Failed(cause.clone())),
         (Err(cause), Ok(_)) => Some((Family::V4, cause)),
@@ -143,7 +151,7 @@ fn combine(name: &str, v4: Answer, v6: Answer) -> Result<Found, LookupError> {
     if failed.is_some() {
         ttl = ttl.min(PARTIAL_TTL_MAX);
     }
-    Ok(Found {
+    Ok(HostAddresses {
         addresses: all,
         ttl,
         full_name: Some(name.into()),
@@ -160,20 +168,20 @@ mod tests {
     use hickory_resolver::proto::rr::{RData, Record};
 
     /// Searches `a.x.`, `a.y.` and `a.`, and returns the first address or the error as text.
-    async fn search(known_as: Option<&str>, script: fn(&str, RecordType) -> Reply) -> String {
-        search_in(&Tiers::new(24), known_as, script).await
+    async fn search(previous_name: Option<&str>, script: fn(&str, RecordType) -> Reply) -> String {
+        search_in(&Tiers::new(24), previous_name, script).await
     }
 
     async fn search_in(
         tiers: &Tiers,
-        known_as: Option<&str>,
+        previous_name: Option<&str>,
         script: fn(&str, RecordType) -> Reply,
     ) -> String {
         let search = Search {
             tiers,
             servers: &servers(&[name_server(script)]),
             candidates: &["a.x.", "a.y.", "a."].map(str::to_owned),
-            known_as,
+            previous_name,
             asks_for_ipv6: true,
         };
         match timeout(Duration::from_secs(600), search.run())
@@ -239,7 +247,7 @@ mod tests {
         let alias = record(20, RData::CNAME(CNAME(name.clone())));
         let v4 = Ok(Some(vec![alias, address("1.0.0.1"), address("1.0.0.2")]));
         let found = combine("a.", v4.clone(), Ok(Some(vec![address("::1")]))).unwrap();
-        let addresses = Vec::from_iter(found.with_port(9).map(|one| one.to_string()));
+        let addresses = Vec::from_iter(found.with_port(9).map(|address| address.to_string()));
         assert_eq!(addresses, ["1.0.0.1:9", "[::1]:9", "1.0.0.2:9"]);
         assert_eq!(found.ttl.as_secs(), 20);
         let partial = combine("a.", v4, Err(String::new())).unwrap();
@@ -252,7 +260,8 @@ mod tests {
 
     #[test]
     fn an_empty_answer_is_reported_although_the_other_query_fails() {
-        let (empty, silent) = (|| Ok(Some(Vec::new())), || Err("silent".to_owned()));
+        let empty = || Ok(Some(Vec::new()));
+        let silent = || Err("silent".to_owned());
         for (v4, v6, unanswered) in [
             (empty(), silent(), Family::V6),
             (silent(), empty(), Family::V4),

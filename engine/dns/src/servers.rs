@@ -14,20 +14,20 @@ use tokio::time::{Instant, sleep, timeout};
 
 /// A server that answers no query at all for this long counts as silent, and the next is asked too.
 /// A lost query is sent again within this time.
-const SILENCE: Duration = Duration::from_millis(500);
-/// How much longer the next server is left alone if this one answers other queries. The servers may
-/// know different names, so their order counts.
+const SILENCE_THRESHOLD: Duration = Duration::from_millis(500);
+/// The additional delay before the next server is asked, if this server is answering other queries.
+/// The servers may know different names, so their order matters.
 const HEAD_START_OF_LIVE: Duration = Duration::from_millis(1_500);
-/// The head start of a server that counts as silent.
+/// The delay before the next server is asked, if this server counts as silent.
 const HEAD_START_OF_SILENT: Duration = Duration::from_millis(50);
 /// How long a negative answer waits for an earlier server that counts as dead.
-const HOLD_FOR_DEAD: Duration = Duration::from_millis(500);
+const WAIT_FOR_DEAD_SERVER: Duration = Duration::from_millis(500);
 /// How long a probe may take. A live server may never answer the name that a probe happens to have.
-const PROBE_LIMIT: Duration = Duration::from_secs(1);
+const PROBE_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// What to do with a negative answer while an earlier server has not answered.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Negative {
+pub(crate) enum NegativeAnswerPolicy {
     Hold,
     Accept,
 }
@@ -67,7 +67,12 @@ impl Servers {
     }
 
     /// Returns the first answer. The next server is asked when one fails or its head start is over.
-    pub(crate) async fn ask(&self, name: &str, kind: RecordType, negative: Negative) -> Answer {
+    pub(crate) async fn ask(
+        &self,
+        name: &str,
+        kind: RecordType,
+        negative: NegativeAnswerPolicy,
+    ) -> Answer {
         let began = Instant::now();
         let mut asked = FuturesUnordered::new();
         let mut causes = Vec::new();
@@ -75,7 +80,9 @@ impl Servers {
         let mut left = self.0.iter().enumerate();
         let (mut from, mut records) = loop {
             let server = left.next();
-            asked.extend(server.map(|(at, one)| async move { (at, one.ask(name, kind).await) }));
+            asked.extend(
+                server.map(|(at, server)| async move { (at, server.ask(name, kind).await) }),
+            );
             let head_start = async {
                 match server.filter(|_| left.len() > 0) {
                     Some((_, server)) => server.head_start(name, kind).await,
@@ -96,30 +103,37 @@ impl Servers {
                 () = head_start => {}
             }
         };
-        // An earlier server may know more names, and the next search domain may have a namesake.
+        // An earlier server may know more names, and the next search domain may have a different
+        // host of the same name.
         let earlier = self.0[..from]
             .iter()
             .zip(&has_failed)
             .filter(|(_, failed)| !**failed);
         let earlier = Vec::from_iter(earlier.map(|(server, _)| server));
-        let hold = earlier.iter().map(|server| server.hold()).max();
+        let negative_answer_wait = earlier
+            .iter()
+            .map(|server| server.negative_answer_wait())
+            .max();
         let earlier_answers = async {
-            while negative == Negative::Hold
+            while negative == NegativeAnswerPolicy::Hold
                 && !records
                     .iter()
                     .flatten()
-                    .any(|one| one.record_type() == kind)
+                    .any(|record| record.record_type() == kind)
                 && has_failed[..from].contains(&false)
                 && let Some((at, answer)) = asked.next().await
             {
                 match answer {
-                    Ok(earlier) if at < from => (from, records) = (at, earlier),
+                    Ok(earlier) if at < from => {
+                        from = at;
+                        records = earlier;
+                    }
                     Ok(_) => {}
                     Err(_) => has_failed[at] = true,
                 }
             }
         };
-        let _ = timeout(hold.unwrap_or_default(), earlier_answers).await;
+        let _ = timeout(negative_answer_wait.unwrap_or_default(), earlier_answers).await;
         for server in earlier {
             if began.elapsed() >= server.options.timeout && server.is_silent.load(Relaxed) {
                 server.is_dead.store(true, Relaxed);
@@ -141,9 +155,9 @@ impl Server {
     }
 
     /// How long the negative answer of a later server waits for this one.
-    fn hold(&self) -> Duration {
+    fn negative_answer_wait(&self) -> Duration {
         match self.is_dead.load(Relaxed) {
-            true => HOLD_FOR_DEAD,
+            true => WAIT_FOR_DEAD_SERVER,
             false => self.options.timeout,
         }
     }
@@ -155,7 +169,7 @@ impl Server {
             return sleep(HEAD_START_OF_SILENT).await;
         }
         let answers = self.answers.load(Relaxed);
-        sleep(SILENCE).await;
+        sleep(SILENCE_THRESHOLD).await;
         if self.answers.load(Relaxed) == answers {
             self.is_silent.store(true, Relaxed);
         } else {
@@ -167,9 +181,10 @@ impl Server {
     /// server would count as silent for ever.
     fn probe(self: &Arc<Self>, name: &str, kind: RecordType) {
         if !self.is_being_probed.swap(true, Relaxed) {
-            let (server, name) = (Arc::clone(self), name.to_owned());
+            let server = Arc::clone(self);
+            let name = name.to_owned();
             task::spawn(async move {
-                let _ = timeout(PROBE_LIMIT, server.ask(&name, kind)).await;
+                let _ = timeout(PROBE_TIMEOUT, server.ask(&name, kind)).await;
                 server.is_being_probed.store(false, Relaxed);
             });
         }
@@ -180,7 +195,7 @@ impl Server {
 mod tests {
     use super::*;
     use crate::testing::{Reply, name_server, servers, slow_name_server};
-    use Negative::Hold;
+    use NegativeAnswerPolicy::Hold;
 
     #[tokio::test]
     async fn a_silent_server_is_passed_over_until_it_answers_again() {
@@ -194,7 +209,7 @@ mod tests {
         let ask = || servers.ask("a.test.", RecordType::A, Hold);
         assert_eq!(ask().await, Ok(Some(Vec::new())));
         assert!(servers.0[0].is_silent.load(Relaxed));
-        assert_eq!(servers.0[0].hold(), HOLD_FOR_DEAD);
+        assert_eq!(servers.0[0].negative_answer_wait(), WAIT_FOR_DEAD_SERVER);
         is_back.store(true, Relaxed);
         while ask().await != Ok(None) {}
         assert!(!servers.0[0].is_silent.load(Relaxed));
@@ -221,7 +236,7 @@ mod tests {
 
     #[tokio::test]
     async fn a_negative_answer_waits_for_a_slower_earlier_server() {
-        let delay = HOLD_FOR_DEAD * 2;
+        let delay = WAIT_FOR_DEAD_SERVER * 2;
         // On a busy machine the slower server can take longer than the answer is held.
         for _ in 0..20 {
             let first = slow_name_server(delay, |_, _| Reply::Address("192.0.2.1", 1));

@@ -19,9 +19,9 @@ pub(crate) const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 const SERVERS_MAX: usize = 3;
 
 /// Each file's inode, size and time of change.
-type Versions = [Option<(u64, u64, i64, i64)>; 3];
+type FileVersions = [Option<(u64, u64, i64, i64)>; 3];
 
-static LOADED: Mutex<Option<(Instant, Versions, Arc<Settings>)>> = Mutex::new(None);
+static LOADED: Mutex<Option<(Instant, FileVersions, Arc<Settings>)>> = Mutex::new(None);
 
 #[derive(Debug)]
 pub(crate) struct Settings {
@@ -110,7 +110,7 @@ impl Settings {
     }
 
     /// The addresses that `/etc/hosts` has for `host`, those of IPv4 first.
-    pub(crate) fn listed(&self, host: &str) -> Vec<SocketAddr> {
+    pub(crate) fn hosts_file_addresses(&self, host: &str) -> Vec<SocketAddr> {
         let Ok(name) = parse_name(host) else {
             return Vec::new();
         };
@@ -143,10 +143,20 @@ mod tests {
     fn the_hosts_file_has_aliases_comments_and_both_families() {
         let hosts = "::2 db\n10.0.0.1 db.test DB my_db # old\nnonsense x\n10.0.0.2\tdb\n";
         let settings = Settings::parse(hosts, "", "");
-        let listed = |host| Vec::from_iter(settings.listed(host).iter().map(SocketAddr::ip));
-        assert_eq!(format!("{:?}", listed("Db")), "[10.0.0.1, 10.0.0.2, ::2]");
-        assert_eq!(format!("{:?}", listed("my_db")), "[10.0.0.1]");
-        assert!(listed("old").is_empty() && listed("x").is_empty());
+        let hosts_file_addresses = |host| {
+            Vec::from_iter(
+                settings
+                    .hosts_file_addresses(host)
+                    .iter()
+                    .map(SocketAddr::ip),
+            )
+        };
+        assert_eq!(
+            format!("{:?}", hosts_file_addresses("Db")),
+            "[10.0.0.1, 10.0.0.2, ::2]"
+        );
+        assert_eq!(format!("{:?}", hosts_file_addresses("my_db")), "[10.0.0.1]");
+        assert!(hosts_file_addresses("old").is_empty() && hosts_file_addresses("x").is_empty());
     }
 
     #[test]

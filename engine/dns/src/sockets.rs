@@ -11,8 +11,8 @@ use tokio::net::UdpSocket;
 /// The process's limit on open files.
 pub(crate) static FILES_MAX: LazyLock<u64> =
     LazyLock::new(|| getrlimit(Resource::RLIMIT_NOFILE).map_or(1024, |(soft, _)| soft));
-/// How many descriptors queries leave free, above all for the log.
-const FILES_SPARED_MAX: u64 = 64;
+/// How many descriptors queries leave free, above all for the WAL.
+const RESERVED_FILES_MAX: u64 = 64;
 /// How often a query looks whether a descriptor has become free.
 const RETRY_INTERVAL: Duration = Duration::from_millis(20);
 
@@ -27,7 +27,7 @@ pub(crate) async fn connect(server: SocketAddr) -> io::Result<UdpSocket> {
         SocketAddr::V4(_) => SocketAddr::from((Ipv4Addr::UNSPECIFIED, 0)),
         SocketAddr::V6(_) => SocketAddr::from((Ipv6Addr::UNSPECIFIED, 0)),
     };
-    let first_spared = *FILES_MAX - FILES_SPARED_MAX.min(*FILES_MAX / 16);
+    let first_spared = *FILES_MAX - RESERVED_FILES_MAX.min(*FILES_MAX / 16);
     loop {
         let socket = UdpSocket::bind(local).await?;
         // The kernel gives out the lowest free descriptor, so all below it are in use.

@@ -39,10 +39,8 @@ pub(crate) fn slow_name_server(
         let mut bytes = [0; 512];
         while let Ok((length, client)) = socket.recv_from(&mut bytes).await {
             let query = Message::from_vec(&bytes[..length]).expect("the query is valid");
-            let (name, kind) = (
-                query.queries[0].name().clone(),
-                query.queries[0].query_type(),
-            );
+            let name = query.queries[0].name().clone();
+            let kind = query.queries[0].query_type();
             let mut response = query.into_response();
             response.metadata.recursion_available = true;
             match script(&name.to_ascii(), kind) {

@@ -2,16 +2,16 @@
 //! not hold up the others.
 //!
 //! A query starts in the quick tier and may stay there only briefly. Then it moves to the slow
-//! tier. If that is full, the query is cancelled, and starts again when either tier has room.
+//! tier. If that is full, the query is cancelled, and starts again when either tier has capacity.
 
 use std::time::Duration;
 use tokio::sync::Semaphore;
 use tokio::time::timeout;
 
 /// How long a query may stay in the quick tier. It is not sent again within this time.
-const QUICK: Duration = Duration::from_millis(250);
+const QUICK_TIER_TIMEOUT: Duration = Duration::from_millis(250);
 
-/// Each permit stands for a socket.
+/// The concurrency limits of the quick and the slow tier. Each permit stands for a socket.
 #[derive(Debug)]
 pub(crate) struct Tiers {
     quick: Semaphore,
@@ -31,12 +31,12 @@ impl Tiers {
     /// Runs a query that holds up to `sockets` sockets. It may have to be started more than once.
     pub(crate) async fn run<F: Future>(&self, sockets: u32, start: impl Fn() -> F) -> F::Output {
         let mut quick = self.quick.acquire_many(sockets).await.ok();
-        let mut pause = QUICK;
+        let mut pause = QUICK_TIER_TIMEOUT;
         loop {
             if let Some(quick) = quick {
-                // Boxed, so that a query is small while it waits for room.
+                // Boxed, so that a query is small while it waits for capacity.
                 let mut query = Box::pin(start());
-                if let Ok(result) = timeout(QUICK, &mut query).await {
+                if let Ok(result) = timeout(QUICK_TIER_TIMEOUT, &mut query).await {
                     return result;
                 }
                 drop(quick);
@@ -65,7 +65,8 @@ mod tests {
     #[tokio::test]
     async fn queries_without_an_answer_are_bounded_and_do_not_stop_others() {
         let tiers = Tiers::new(16);
-        let (in_flight, most) = (Rc::new(()), Cell::new(0));
+        let in_flight = Rc::new(());
+        let most = Cell::new(0);
         let silent = || async {
             let _held = in_flight.clone();
             most.set(most.get().max(Rc::strong_count(&in_flight) - 1));

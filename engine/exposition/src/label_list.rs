@@ -40,7 +40,8 @@ pub(super) fn parse(
         };
         let (name, end) = if quoted {
             let end = input.quoted_name(at)?;
-            let (from, to) = (at + 1, end - 1);
+            let from = at + 1;
+            let to = end - 1;
             (Span { from, to }, end)
         } else {
             let end = input.label_name(at);
@@ -58,7 +59,8 @@ pub(super) fn parse(
                     return Err(input.unexpected(open, "a quoted label value"));
                 }
                 let close = input.value(open, text)?;
-                let (from, to) = (open + 1, close - 1);
+                let from = open + 1;
+                let to = close - 1;
                 each(Part::Label(name, Span { from, to }));
                 at = blanks(close);
                 match input.get(at) {
@@ -73,7 +75,7 @@ pub(super) fn parse(
                 if named {
                     let span = Span { from: at, to: end };
                     let again = String::from_utf8_lossy(span.of(input.bytes)).into_owned();
-                    return Err(input.bad(at, format!("a second metric name {again}")));
+                    return Err(input.error_at(at, format!("a second metric name {again}")));
                 }
                 named = true;
                 each(Part::Metric(name));
@@ -86,7 +88,7 @@ pub(super) fn parse(
         }
     }
     if !named && style != Style::Exemplar {
-        return Err(input.bad(from - 1, "a series without a metric name"));
+        return Err(input.error_at(from - 1, "a series without a metric name"));
     }
     Ok(at + 1)
 }

@@ -38,7 +38,7 @@ pub fn repair(line: &[u8], out: &mut Vec<u8>) -> Line {
     let mut is_kept = is_valid(&out[start..]);
     if !is_kept && !is_comment {
         out.truncate(start);
-        let row = str::from_utf8(line).ok().and_then(Row::parse);
+        let row = str::from_utf8(line).ok().and_then(SampleLine::parse);
         is_kept = row.is_some_and(|row| {
             row.write(out);
             is_valid(&out[start..])
@@ -62,24 +62,24 @@ pub fn timestamp_ms(exposed: f64) -> i64 {
     }
 }
 
-/// A name, and whether it was in quotes and so has its escapes already.
+/// A name, and whether it was quoted and is therefore already escaped.
 type Name<'a> = (&'a str, bool);
 
-/// The parts of a sample line. Label values have their escapes.
+/// The parts of a sample line. Label values are still escaped.
 #[derive(Default)]
-struct Row<'a> {
+struct SampleLine<'a> {
     metric: Name<'a>,
     labels: Vec<(Name<'a>, &'a str)>,
     value: &'a str,
     timestamp_ms: Option<i64>,
 }
 
-impl<'a> Row<'a> {
+impl<'a> SampleLine<'a> {
     fn parse(line: &'a str) -> Option<Self> {
         let line = line.trim_start_matches(BLANKS);
-        let mut row = Row::default();
+        let mut row = SampleLine::default();
         // The brace of an exemplar does not start the labels, although vmagent takes it for that.
-        let own = line.split_once(" #").map_or(line, |(own, _)| own);
+        let own = line.split_once(" #").map_or(line, |(sample, _)| sample);
         let rest = match line.split_once('{').filter(|_| own.contains('{')) {
             Some((metric, rest)) => {
                 row.metric.0 = metric.trim_end_matches(BLANKS);
@@ -225,19 +225,20 @@ mod tests {
     }
 
     proptest! {
-        #[test]
-        fn what_is_written_leaves_the_next_line_alone(
-            line in r##"(a|\.|\{|\}|"|\\|=|,| |#|1|é|\r|\x00|# TYPE |# HELP |b="c"){0,10}"##
-        ) {
-            let mut out = Vec::new();
-            let samples = usize::from(repair(line.as_bytes(), &mut out) == Line::Sample);
-            out.extend_from_slice(b"z 1\n");
-            let (mut rest, mut series) = (&out[..], Vec::new());
-            while let Next::Sample(piece) = next_piece(Dialect::Text, rest, true).unwrap() {
-                series.push(piece.series);
-                rest = &rest[piece.len..];
+            #[test]
+            fn what_is_written_leaves_the_next_line_alone(
+                line in r##"(a|\.|\{|\}|"|\\|=|,| |#|1|é|\r|\x00|# TYPE |# HELP |b="c"){0,10}"##
+            ) {
+                let mut out = Vec::new();
+                let samples = usize::from(repair(line.as_bytes(), &mut out) == Line::Sample);
+                out.extend_from_slice(b"z 1\n");
+                let mut rest = &out[..];
+    let mut series = Vec::new();
+                while let Next::Sample(piece) = next_piece(Dialect::Text, rest, true).unwrap() {
+                    series.push(piece.series);
+                    rest = &rest[piece.len..];
+                }
+                prop_assert_eq!(&series[samples..], [b"z"]);
             }
-            prop_assert_eq!(&series[samples..], [b"z"]);
         }
-    }
 }

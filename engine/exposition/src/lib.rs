@@ -250,7 +250,7 @@ pub fn exposed_labels(dialect: Dialect, series: &[u8]) -> Vec<Exposed<'_>> {
 /// The names of a series' labels with empty values. With `honor_labels` they suppress the target's
 /// labels of the same name.
 pub fn empty_labels(dialect: Dialect, series: &[u8]) -> Vec<String> {
-    series::empty(dialect, series)
+    series::empty_label_names(dialect, series)
 }
 
 /// Whether the series has an `le` or `quantile` label, whose value depends on the metric type.

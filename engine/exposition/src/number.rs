@@ -23,7 +23,7 @@ const POWERS: [f64; POWER_MAX + 1] = [
 
 /// A multiplier and a divisor for each power of ten from -22 to 22. One of the two is 1, so the
 /// result is rounded only once.
-const SCALES_BOTH: [(f64, f64); 2 * POWER_MAX + 1] = {
+const SCALE_FRACTIONS: [(f64, f64); 2 * POWER_MAX + 1] = {
     let mut scales = [(1.0, 1.0); 2 * POWER_MAX + 1];
     let mut power = 0;
     while power <= POWER_MAX {
@@ -34,7 +34,7 @@ const SCALES_BOTH: [(f64, f64); 2 * POWER_MAX + 1] = {
     scales
 };
 
-/// `SCALES[n]` is 10^n, the factor that makes room for `n` more digits.
+/// `SCALES[n]` is 10^n, the factor that shifts a number left to append `n` more digits.
 const SCALES: [u64; 9] = [
     1,
     10,
@@ -95,21 +95,21 @@ fn decimal(token: &[u8]) -> Result<f64, NumberError> {
 /// Parses `VALUE\n` at `at`. Returns the value and its length including the newline.
 #[inline(always)]
 pub(super) fn plain(bytes: &[u8], at: usize) -> Option<(f64, usize)> {
-    // Three of four values on real pages have one digit. With a branch, the CPU need not wait for
-    // their length before it goes on to the next line.
+    // Three of four values in real responses have one digit. With a branch, the CPU need not wait
+    // for their length before it goes on to the next line.
     if let Some(&[digit @ b'0'..=b'9', b'\n']) = bytes.get(at..).and_then(<[u8]>::first_chunk) {
         return Some(((digit - b'0').into(), 2));
     }
-    match short(bytes, at) {
+    match parse_short(bytes, at) {
         Some(read) => Some(read),
-        None => any::<b'\n'>(bytes.get(at..)?),
+        None => parse_general::<b'\n'>(bytes.get(at..)?),
     }
 }
 
 /// How many bytes before the start of a value the SIMD fast path (`short`) reads.
-const BEFORE: usize = 17;
+const LOOKBEHIND_BYTES: usize = 17;
 /// How many bytes the SIMD fast path (`short`) reads from the start of a value onwards.
-const AFTER: usize = 24;
+const LOOKAHEAD_BYTES: usize = 24;
 
 /// Parses up to 15 digits with an optional decimal point and a Go-style exponent such as `e+07`.
 /// That covers nearly all values, except those close to the start or end of `bytes`.
@@ -118,15 +118,17 @@ const AFTER: usize = 24;
 /// mispredicted for about half of the values. Only short integers get a branch, since some targets
 /// expose little else.
 #[inline(always)]
-fn short(bytes: &[u8], at: usize) -> Option<(f64, usize)> {
-    let around: &[u8; BEFORE + AFTER] = bytes.get(at.checked_sub(BEFORE)?..)?.first_chunk()?;
-    let (_, text) = around.split_at(BEFORE);
+fn parse_short(bytes: &[u8], at: usize) -> Option<(f64, usize)> {
+    let around: &[u8; LOOKBEHIND_BYTES + LOOKAHEAD_BYTES] = bytes
+        .get(at.checked_sub(LOOKBEHIND_BYTES)?..)?
+        .first_chunk()?;
+    let (_, text) = around.split_at(LOOKBEHIND_BYTES);
     let others = !Vector::new(text.first_chunk()?).within(b'0', b'9').bits();
     let first = others.trailing_zeros() as usize;
     if (1..8).contains(&first) && text[first] == b'\n' {
         // Shift the digits to the high end of the word, which pads them with leading zeros.
         let word = u64::from_le_bytes(*text.first_chunk()?) << (64 - 8 * first);
-        return Some((eight(word) as f64, first + 1));
+        return Some((parse_eight_digits(word) as f64, first + 1));
     }
     let has_point = text[first % 16] == b'.';
     let second = (others & (others - 1)).trailing_zeros() as usize;
@@ -140,7 +142,7 @@ fn short(bytes: &[u8], at: usize) -> Option<(f64, usize)> {
     // fraction digits, the other the integer digits.
     let until = |end: usize| {
         around
-            .get(end + BEFORE - 16..)?
+            .get(end + LOOKBEHIND_BYTES - 16..)?
             .first_chunk()
             .map(Vector::new)
     };
@@ -158,7 +160,7 @@ fn short(bytes: &[u8], at: usize) -> Option<(f64, usize)> {
     }
     let exponent = (exponent >> 16 & 15) * 10 + (exponent >> 24 & 15);
     let exponent = select_unpredictable(has_exponent, exponent as usize, 0);
-    let (up, down) = SCALES_BOTH.get((POWER_MAX + exponent).checked_sub(fraction)?)?;
+    let (up, down) = SCALE_FRACTIONS.get((POWER_MAX + exponent).checked_sub(fraction)?)?;
     let used = end + 1 + 4 * usize::from(has_exponent);
     // Fifteen digits are below 2^53, so the mantissa converts to f64 exactly.
     Some((mantissa as f64 * up / down, used))
@@ -167,8 +169,8 @@ fn short(bytes: &[u8], at: usize) -> Option<(f64, usize)> {
 /// Parses `VALUE MILLISECONDS\n` at the start of `rest`, in their usual spellings. Returns both,
 /// and the length including the newline.
 #[inline]
-pub(super) fn stamped(rest: &[u8]) -> Option<(f64, i64, usize)> {
-    let (value, start) = any::<b' '>(rest)?;
+pub(super) fn value_with_timestamp(rest: &[u8]) -> Option<(f64, i64, usize)> {
+    let (value, start) = parse_general::<b' '>(rest)?;
     let (timestamp_ms, end) = digits_from(rest, start, 0);
     let is_valid = (1..DIGITS_MAX).contains(&(end - start)) && rest.get(end) == Some(&b'\n');
     is_valid.then_some((value, timestamp_ms as i64, end + 1))
@@ -180,7 +182,7 @@ pub(super) fn stamped(rest: &[u8]) -> Option<(f64, i64, usize)> {
 /// A mantissa below 2^53 and a power of ten up to 10^22 are both exact, so one multiplication or
 /// division rounds once and gives the nearest f64 (Clinger, "How to read floating point numbers
 /// accurately", 1990); everything else goes to the standard library.
-fn any<const END: u8>(rest: &[u8]) -> Option<(f64, usize)> {
+fn parse_general<const END: u8>(rest: &[u8]) -> Option<(f64, usize)> {
     let negative = *rest.first()? == b'-';
     let start = usize::from(negative);
     let (mut mantissa, mut at) = digits_from(rest, start, 0);
@@ -202,7 +204,7 @@ fn any<const END: u8>(rest: &[u8]) -> Option<(f64, usize)> {
             next = *rest.get(at)?;
         }
         if next != END {
-            return special(rest).filter(|_| END == b'\n');
+            return parse_nan_or_inf(rest).filter(|_| END == b'\n');
         }
     }
     if digits == 0 {
@@ -233,7 +235,7 @@ fn digits(word: u64) -> u64 {
 ///
 /// Source: D. Lemire, "Quickly parsing eight digits" (2018).
 #[inline(always)]
-fn eight(digits: u64) -> u64 {
+fn parse_eight_digits(digits: u64) -> u64 {
     let ones = digits & (0x0f * ONES);
     let tens = (ones.wrapping_mul(0x0a01) >> 8) & 0x00ff_00ff_00ff_00ff;
     let hundreds = (tens.wrapping_mul(0x0064_0001) >> 16) & 0x0000_ffff_0000_ffff;
@@ -250,7 +252,7 @@ fn digits_from(bytes: &[u8], mut at: usize, mut mantissa: u64) -> (u64, usize) {
             return (mantissa, at);
         }
         // Shift the digits to the high end of the word, which pads them with leading zeros.
-        let value = eight(word << (64 - 8 * count));
+        let value = parse_eight_digits(word << (64 - 8 * count));
         mantissa = mantissa.wrapping_mul(SCALES[count]).wrapping_add(value);
         at += count;
         if count < 8 {
@@ -291,7 +293,7 @@ fn exponent(bytes: &[u8], mut at: usize) -> Option<(i32, usize)> {
 }
 
 /// Parses NaN and the infinities as client libraries spell them.
-fn special(rest: &[u8]) -> Option<(f64, usize)> {
+fn parse_nan_or_inf(rest: &[u8]) -> Option<(f64, usize)> {
     if rest.starts_with(b"NaN\n") {
         Some((NORMAL_NAN, 4))
     } else if rest.starts_with(b"+Inf\n") {

@@ -26,7 +26,7 @@ pub(super) fn skip_comments(
     let mut at = 0;
     loop {
         match input.get(at) {
-            None if input.last => return Err(input.bad(at, NO_EOF)),
+            None if input.last => return Err(input.error_at(at, NO_EOF)),
             None => return Err(Stop::NeedMore),
             Some(b'#') => match comment(input, at, checks_unit, &mut each)? {
                 Some(next) => at = next,
@@ -67,7 +67,7 @@ fn comment(
     }
     let to = input.line_end(from)?;
     if to == input.bytes.len() {
-        return Err(input.bad(to, NO_EOF));
+        return Err(input.error_at(to, NO_EOF));
     }
     let text = Span { from: from + 1, to };
     if help {
@@ -90,7 +90,7 @@ fn end(input: &Input<'_>, at: usize) -> Result<(), Stop> {
     match input.get(at) {
         None if input.last => Ok(()),
         None => Err(Stop::NeedMore),
-        Some(_) => Err(input.bad(at, "unexpected data after # EOF")),
+        Some(_) => Err(input.error_at(at, "unexpected data after # EOF")),
     }
 }
 
@@ -106,14 +106,15 @@ fn family_kind(input: &Input<'_>, text: Span) -> Result<FamilyKind, Stop> {
         b"unknown" => FamilyKind::Unknown,
         other => {
             let found = String::from_utf8_lossy(&other[..other.len().min(40)]);
-            return Err(input.bad(text.from, format!("unknown TYPE {found:?}")));
+            return Err(input.error_at(text.from, format!("unknown TYPE {found:?}")));
         }
     })
 }
 
 /// Checks that the unit is a suffix of its family's name.
 fn unit(input: &Input<'_>, name: Name, text: Span) -> Result<(), Stop> {
-    let (family, unit) = (name.span.of(input.bytes), text.of(input.bytes));
+    let family = name.span.of(input.bytes);
+    let unit = text.of(input.bytes);
     let suffix = family.strip_suffix(unit);
     if unit.is_empty() || suffix.is_some_and(|front| front.ends_with(b"_")) {
         return Ok(());
@@ -121,7 +122,7 @@ fn unit(input: &Input<'_>, name: Name, text: Span) -> Result<(), Stop> {
     let unit = String::from_utf8_lossy(&unit[..unit.len().min(40)]);
     let family = String::from_utf8_lossy(&family[..family.len().min(100)]);
     let reason = format!("unit {unit:?} is not a suffix of metric {family:?}");
-    Err(input.bad(text.from, reason))
+    Err(input.error_at(text.from, reason))
 }
 
 /// Parses the series at `at`. Returns its end and the start of its value.
@@ -208,7 +209,7 @@ fn token(input: &Input<'_>, from: usize, what: &str) -> Result<usize, Stop> {
     match length {
         Some(0) => Err(input.unexpected(from, what)),
         Some(length) => Ok(from + length),
-        None if input.last => Err(input.bad(input.bytes.len(), NO_EOF)),
+        None if input.last => Err(input.error_at(input.bytes.len(), NO_EOF)),
         None => Err(Stop::NeedMore),
     }
 }
@@ -216,7 +217,7 @@ fn token(input: &Input<'_>, from: usize, what: &str) -> Result<usize, Stop> {
 fn end_of_line(input: &Input<'_>, at: usize) -> Result<usize, Stop> {
     match input.get(at) {
         Some(b'\n') => Ok(at + 1),
-        None if input.last => Err(input.bad(at, NO_EOF)),
+        None if input.last => Err(input.error_at(at, NO_EOF)),
         _ => Err(input.unexpected(at, "the end of the line")),
     }
 }
@@ -225,7 +226,7 @@ fn end_of_line(input: &Input<'_>, at: usize) -> Result<usize, Stop> {
 fn timestamp(input: &Input<'_>, from: usize, to: usize) -> Result<i64, Stop> {
     let seconds = float(input, from, to)?;
     if !seconds.is_finite() {
-        return Err(input.bad(from, "a timestamp that is not finite"));
+        return Err(input.error_at(from, "a timestamp that is not finite"));
     }
     Ok((seconds * 1000.0) as i64)
 }

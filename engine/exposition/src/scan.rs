@@ -95,17 +95,17 @@ impl<'a> Input<'a> {
             Some(b'\r') => "a carriage return".to_owned(),
             Some(byte) => format!("byte 0x{byte:02x}"),
         };
-        self.bad(at, format!("expected {expected}, found {found}"))
+        self.error_at(at, format!("expected {expected}, found {found}"))
     }
 
     /// Builds a parse error at offset `at`.
     #[cold]
     #[inline(never)]
-    pub(super) fn bad(&self, at: usize, reason: impl Into<String>) -> Stop {
+    pub(super) fn error_at(&self, at: usize, reason: impl Into<String>) -> Stop {
         Stop::Bad(Box::new(ParseError {
             offset: at,
             reason: reason.into(),
-            near: near(self.bytes, at),
+            near: error_context(self.bytes, at),
         }))
     }
 
@@ -217,7 +217,7 @@ impl<'a> Input<'a> {
         if bytes.is_ascii() || std::str::from_utf8(bytes).is_ok() {
             Ok(())
         } else {
-            Err(self.bad(span.from, format!("{what} is not valid UTF-8")))
+            Err(self.error_at(span.from, format!("{what} is not valid UTF-8")))
         }
     }
 }
@@ -240,7 +240,7 @@ fn plain_value_end(bytes: &[u8], from: usize) -> usize {
 
 /// Context for an error message: up to 40 bytes of the line, ending with the one at `at`. What
 /// follows may be a secret on a page that holds no metrics, and errors are shown to everybody.
-pub(super) fn near(bytes: &[u8], at: usize) -> String {
+pub(super) fn error_context(bytes: &[u8], at: usize) -> String {
     let at = at.min(bytes.len());
     let line = memchr::memrchr(b'\n', &bytes[..at]).map_or(0, |newline| newline + 1);
     let end = at + usize::from(bytes.get(at).is_some_and(|byte| *byte != b'\n'));

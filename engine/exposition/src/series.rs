@@ -55,7 +55,7 @@ pub(super) fn sorted<'a>(
         offset: at,
         reason,
         // Prometheus quotes no label value for these faults.
-        near: super::scan::near(series, memchr::memchr(b'{', series).unwrap_or(at)),
+        near: super::scan::error_context(series, memchr::memchr(b'{', series).unwrap_or(at)),
     };
     for pair in exposed.windows(2) {
         if pair[0].name == pair[1].name {
@@ -67,7 +67,7 @@ pub(super) fn sorted<'a>(
         if label.name.is_empty() {
             return Err(fail(label.at, "a label with an empty name".to_owned()));
         }
-        if let Some(value) = normal(dialect, kind, &label.name, &label.value) {
+        if let Some(value) = normalise_bound(dialect, kind, &label.name, &label.value) {
             label.value = value.into();
         }
     }
@@ -75,10 +75,12 @@ pub(super) fn sorted<'a>(
 }
 
 /// Returns the names of the labels whose value is empty.
-pub(super) fn empty(dialect: Dialect, series: &[u8]) -> Vec<String> {
+pub(super) fn empty_label_names(dialect: Dialect, series: &[u8]) -> Vec<String> {
     let exposed = exposed(dialect, series).unwrap_or_default();
-    let empty = exposed.into_iter().filter(|label| label.value.is_empty());
-    empty.map(|label| label.name.into_owned()).collect()
+    let empty_label_names = exposed.into_iter().filter(|label| label.value.is_empty());
+    empty_label_names
+        .map(|label| label.name.into_owned())
+        .collect()
 }
 
 /// Whether the series has an `le` or `quantile` label that may need normalising.
@@ -103,7 +105,7 @@ pub(super) fn exemplar<'a>(labels: &'a [u8], out: &mut Vec<(Cow<'a, str>, Cow<'a
 /// Normalises an `le` or `quantile` value as Prometheus does, if that changes it. Source:
 /// `normalizeFloatsInLabelValues` in prometheus/prometheus model/textparse. Unlike Go, this does
 /// not read hexadecimal floats.
-fn normal(dialect: Dialect, kind: FamilyKind, name: &str, value: &str) -> Option<String> {
+fn normalise_bound(dialect: Dialect, kind: FamilyKind, name: &str, value: &str) -> Option<String> {
     let bound = match kind {
         _ if dialect == Dialect::Protobuf => false,
         FamilyKind::Histogram => name == "le",

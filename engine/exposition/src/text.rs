@@ -89,7 +89,7 @@ fn comment(
             other => {
                 let found = String::from_utf8_lossy(&other[..other.len().min(40)]);
                 let allowed = "counter, gauge, histogram, summary or untyped";
-                return Err(input.bad(
+                return Err(input.error_at(
                     text.from,
                     format!("expected the TYPE {allowed}, found {found:?}"),
                 ));
@@ -104,7 +104,8 @@ fn comment(
 pub(super) fn family_name(input: &Input<'_>, from: usize) -> Result<(Name, usize), Stop> {
     if input.get(from) == Some(b'"') {
         let end = input.quoted_name(from)?;
-        let (from, to) = (from + 1, end - 1);
+        let from = from + 1;
+        let to = end - 1;
         let span = Span { from, to };
         return Ok((Name { span, quoted: true }, end));
     }
@@ -154,7 +155,7 @@ pub(super) fn series(input: &Input<'_>, at: usize) -> Result<(usize, usize), Sto
 #[inline(always)]
 pub(super) fn value<'a>(input: &Input<'a>, at: usize) -> Result<ValueLine<'a>, Stop> {
     let token = &input.bytes[at.min(input.bytes.len())..];
-    if let Some((value, timestamp_ms, len)) = number::stamped(token) {
+    if let Some((value, timestamp_ms, len)) = number::value_with_timestamp(token) {
         return Ok(ValueLine {
             value,
             timestamp_ms: Some(timestamp_ms),
@@ -207,7 +208,7 @@ pub(super) fn float(input: &Input<'_>, from: usize, to: usize) -> Result<f64, St
             NumberError::Syntax => "not a number",
             NumberError::Range => "out of the range of a 64-bit float",
         };
-        input.bad(from, format!("{shown:?} is {why}"))
+        input.error_at(from, format!("{shown:?} is {why}"))
     })
 }
 
@@ -223,6 +224,6 @@ fn timestamp(input: &Input<'_>, from: usize) -> Result<(i64, usize), Stop> {
     }
     match value {
         Some(value) => Ok((value, at)),
-        None => Err(input.bad(from, "a timestamp out of the range of 64 bits")),
+        None => Err(input.error_at(from, "a timestamp out of the range of 64 bits")),
     }
 }

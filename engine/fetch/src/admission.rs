@@ -9,7 +9,7 @@ const SLOW_HANDSHAKE_NS: u64 = 500_000_000;
 
 /// Whether a fetch may run its TLS or proxy handshake.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Permit {
+pub(crate) enum HandshakePermit {
     None,
     Waiting,
     Granted,
@@ -17,14 +17,14 @@ pub(crate) enum Permit {
 
 /// The running handshakes and the queue of waiting ones.
 #[derive(Debug, Default)]
-pub(super) struct Admission {
+pub(super) struct HandshakeLimiter {
     /// Target id and start time of each running handshake, oldest first.
     running: VecDeque<(u32, u64)>,
     waiting: VecDeque<u32>,
 }
 
-impl Admission {
-    pub(super) fn ask(&mut self, id: u32) {
+impl HandshakeLimiter {
+    pub(super) fn enqueue(&mut self, id: u32) {
         self.waiting.push_back(id);
     }
 
@@ -41,12 +41,12 @@ impl Admission {
 
     /// Removes `id` from the running or waiting handshakes, once its handshake ends or is
     /// cancelled.
-    pub(super) fn release(&mut self, id: u32, permit: &mut Permit) {
-        match std::mem::replace(permit, Permit::None) {
-            Permit::None => {}
-            Permit::Granted => self.running.retain(|(other, _)| *other != id),
+    pub(super) fn release(&mut self, id: u32, permit: &mut HandshakePermit) {
+        match std::mem::replace(permit, HandshakePermit::None) {
+            HandshakePermit::None => {}
+            HandshakePermit::Granted => self.running.retain(|(other, _)| *other != id),
             // The search is short, because the targets at the front of the queue time out first.
-            Permit::Waiting => {
+            HandshakePermit::Waiting => {
                 if let Some(at) = self.waiting.iter().position(|other| *other == id) {
                     self.waiting.remove(at);
                 }

@@ -5,8 +5,8 @@ use crate::request::FetchRequest;
 use crate::response::ResponseError;
 use ringscrape_client::rustls::{AlertDescription, Error};
 
-/// Whether servers that speak only HTTP/2 fail a request of HTTP/1.1 in this way. `is_closing` says
-/// whether the server has ended the connection with its response.
+/// Whether this error is typical of a server that speaks only HTTP/2 and got an HTTP/1.1 request.
+/// `is_closing` says whether the server closed the connection after its response.
 pub(crate) fn refuses_http1(error: &FetchError, is_closing: bool) -> bool {
     match error {
         FetchError::Response {

@@ -36,19 +36,19 @@ pub(super) struct Body {
     collected_read: usize,
     /// How many of this body's buffered compressed bytes are currently counted in the `BodyPool`'s
     /// total for all bodies.
-    collected_counted: usize,
+    collected_accounted_bytes: usize,
     /// Bytes that the sink has not consumed yet. They are prepended to the next input.
     carry: Vec<u8>,
     /// How many of this body's unconsumed bytes (`carry`) are currently counted in the `BodyPool`'s
     /// total for all bodies.
-    carry_counted: usize,
+    carry_accounted_bytes: usize,
     body_bytes: u64,
     body_bytes_limit: u64,
 }
 
 /// The unconsumed range of a receive buffer. For a gzip body that is being buffered, these are
 /// compressed bytes.
-pub(super) type Rest = Range<usize>;
+pub(super) type UnconsumedRange = Range<usize>;
 
 impl Body {
     /// Creates the state for a body. `received_bytes` is its length on the wire, or a lower bound.
@@ -70,9 +70,9 @@ impl Body {
             coding,
             collected: Vec::new(),
             collected_read: 0,
-            collected_counted: 0,
+            collected_accounted_bytes: 0,
             carry: Vec::new(),
-            carry_counted: 0,
+            carry_accounted_bytes: 0,
             body_bytes: 0,
             body_bytes_limit,
         }
@@ -105,7 +105,7 @@ impl Body {
         id: u32,
         buffer: &mut [u8],
         range: Range<usize>,
-        rest: &mut Rest,
+        rest: &mut UnconsumedRange,
         pool: &mut BodyPool,
         sink: &mut S,
     ) -> Result<usize, FetchError> {
@@ -113,7 +113,7 @@ impl Body {
         if matches!(self.coding, Coding::Collected) {
             let here_bytes = rest.len() + len;
             let all_bytes = self.collected.len() + here_bytes;
-            if pool.may_collect(all_bytes as u64) && pool.has_room_to_collect(here_bytes) {
+            if pool.may_collect(all_bytes as u64) && pool.has_capacity_to_collect(here_bytes) {
                 if rest.start == rest.end {
                     *rest = range;
                 } else {
@@ -142,7 +142,7 @@ impl Body {
             // bytes.
             self.carry.extend_from_slice(&buffer[range]);
             if has_line {
-                let used = give(sink, id, &self.carry)?;
+                let used = pass_to_sink(sink, id, &self.carry)?;
                 self.carry.drain(..used);
             }
             check_line(self.carry.len(), pool)?;
@@ -159,7 +159,7 @@ impl Body {
             start
         };
         let used = match has_line {
-            true => give(sink, id, &buffer[start..range.end])?,
+            true => pass_to_sink(sink, id, &buffer[start..range.end])?,
             false => 0,
         };
         *rest = start + used..range.end;
@@ -176,7 +176,7 @@ impl Body {
         }
         self.collected.extend_from_slice(bytes);
         pool.budget = pool.budget.saturating_sub(bytes.len());
-        pool.count_collected(&mut self.collected_counted, self.collected.len());
+        pool.count_collected(&mut self.collected_accounted_bytes, self.collected.len());
     }
 
     /// Decompresses the buffered compressed bytes incrementally. Returns false if the byte budget
@@ -197,8 +197,8 @@ impl Body {
             return Ok(false);
         }
         self.collected_read = 0;
-        pool.count_collected(&mut self.collected_counted, 0);
-        pool.give_buffer(collected);
+        pool.count_collected(&mut self.collected_accounted_bytes, 0);
+        pool.return_buffer(collected);
         Ok(true)
     }
 
@@ -214,15 +214,15 @@ impl Body {
             return Ok(input.len());
         };
         let mut filled = self.carry.len();
-        let mut room = WINDOW_BYTES.max(filled * 2);
-        pool.need_window(room);
+        let mut capacity = WINDOW_BYTES.max(filled * 2);
+        pool.grow_window(capacity);
         pool.window[..filled].copy_from_slice(&self.carry);
         self.carry.clear();
         let mut searched = filled;
         let mut read = 0;
         loop {
             let progress = gunzip
-                .inflate(&input[read..], &mut pool.window[filled..room])
+                .inflate(&input[read..], &mut pool.window[filled..capacity])
                 .map_err(FetchError::Gzip)?;
             read += progress.read;
             pool.budget = pool.budget.saturating_sub(progress.read + progress.written);
@@ -235,15 +235,15 @@ impl Body {
                 filled += progress.written;
             }
             if memchr::memchr(b'\n', &pool.window[searched..filled]).is_some() {
-                let used = give(sink, id, &pool.window[..filled])?;
+                let used = pass_to_sink(sink, id, &pool.window[..filled])?;
                 pool.window.copy_within(used..filled, 0);
                 filled -= used;
             }
             searched = filled;
-            if filled == room {
+            if filled == capacity {
                 check_line(filled + 1, pool)?;
-                room = (filled * 2).min(pool.line_bytes_max() + 1);
-                pool.need_window(room);
+                capacity = (filled * 2).min(pool.line_bytes_max() + 1);
+                pool.grow_window(capacity);
             }
             // Output still buffered in the inflater is flushed by the next input. There always is
             // more input, since at least the gzip trailer follows.
@@ -262,7 +262,7 @@ impl Body {
         &mut self,
         id: u32,
         buffer: &[u8],
-        mut rest: Rest,
+        mut rest: UnconsumedRange,
         pool: &mut BodyPool,
         sink: &mut S,
     ) -> Result<bool, FetchError> {
@@ -284,7 +284,7 @@ impl Body {
             self.coding = Coding::Inflated(pool.take_gunzip());
         }
         if !self.inflate_collected(id, pool, sink)? {
-            self.keep(&[], 0..0, pool)?;
+            self.save_unconsumed(&[], 0..0, pool)?;
             return Ok(false);
         }
         if let Coding::Inflated(gunzip) = &self.coding {
@@ -313,10 +313,10 @@ impl Body {
 
     /// Copies the unconsumed bytes, `buffer[rest]`, out of the receive buffer before the buffer is
     /// reused.
-    pub(super) fn keep(
+    pub(super) fn save_unconsumed(
         &mut self,
         buffer: &[u8],
-        rest: Rest,
+        rest: UnconsumedRange,
         pool: &mut BodyPool,
     ) -> Result<(), FetchError> {
         if matches!(self.coding, Coding::Collected) {
@@ -327,7 +327,7 @@ impl Body {
             self.carry = pool.take_buffer();
         }
         self.carry.extend_from_slice(&buffer[rest]);
-        match pool.count_carry(&mut self.carry_counted, self.carry.len()) {
+        match pool.count_carry(&mut self.carry_accounted_bytes, self.carry.len()) {
             true => Ok(()),
             false => Err(FetchError::CarryLimit(pool.carry_bytes_max())),
         }
@@ -335,12 +335,12 @@ impl Body {
 
     /// Returns the body's buffers to the pool.
     pub(super) fn release(mut self, pool: &mut BodyPool) {
-        pool.count_carry(&mut self.carry_counted, 0);
-        pool.count_collected(&mut self.collected_counted, 0);
-        pool.give_buffer(self.carry);
-        pool.give_buffer(self.collected);
+        pool.count_carry(&mut self.carry_accounted_bytes, 0);
+        pool.count_collected(&mut self.collected_accounted_bytes, 0);
+        pool.return_buffer(self.carry);
+        pool.return_buffer(self.collected);
         if let Coding::Inflated(gunzip) = self.coding {
-            pool.give_gunzip(gunzip);
+            pool.return_gunzip(gunzip);
         }
     }
 }
@@ -355,7 +355,7 @@ fn count(body_bytes: &mut u64, bytes: usize, limit: u64) -> Result<(), FetchErro
 }
 
 /// Passes uncompressed bytes to the sink and returns how many it consumed.
-fn give<S: BodySink>(sink: &mut S, id: u32, window: &[u8]) -> Result<usize, FetchError> {
+fn pass_to_sink<S: BodySink>(sink: &mut S, id: u32, window: &[u8]) -> Result<usize, FetchError> {
     let used = sink.window(id, window, false)?;
     assert!(
         used <= window.len(),

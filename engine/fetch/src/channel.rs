@@ -24,7 +24,7 @@ pub(crate) struct Channel {
     tunnel: Option<Box<Tunnel>>,
     tls: Option<Tls>,
     http2: Option<Box<Http2>>,
-    pub(crate) offer: Http2Offer,
+    pub(crate) http2_offer: Http2Offer,
     layer: Layer,
     /// Bytes waiting to be sent. Holds no memory when empty.
     pub(crate) output: Vec<u8>,
@@ -135,7 +135,7 @@ impl Channel {
         if self.layer == Layer::Tunnel && self.tunnel.is_none() {
             self.layer = Layer::Tls;
             if let Some(peer) = &route.tls {
-                let offers_http2 = self.offer.holds(now_ns);
+                let offers_http2 = self.http2_offer.is_active(now_ns);
                 let tls = connect(peer, &mut self.session, offers_http2, &mut output);
                 self.tls = Some(tls.map_err(FetchError::of_tls)?);
             }
@@ -150,7 +150,7 @@ impl Channel {
     }
 
     /// Decrypts `input` in place, leaving only HTTP response bytes. Also advances any handshake.
-    pub(crate) fn open(
+    pub(crate) fn decrypt(
         &mut self,
         input: &mut Input<'_>,
         now_ns: u64,
@@ -183,13 +183,13 @@ impl Channel {
         let Some(http2) = &mut self.http2 else {
             return Ok(());
         };
-        http2.is_last |= !self.offer.outlasts(now_ns);
+        http2.is_last |= !self.http2_offer.outlasts_fetch(now_ns);
         let frames = http2.receive(input, pool)?;
         self.encrypt(&frames)
     }
 
     /// Queues a request for sending, encrypted if the connection uses TLS.
-    pub(crate) fn seal(&mut self, request: &[u8]) -> Result<(), FetchError> {
+    pub(crate) fn queue_request(&mut self, request: &[u8]) -> Result<(), FetchError> {
         match &mut self.http2 {
             Some(http2) => {
                 let frames = http2.send(request)?;
@@ -234,7 +234,9 @@ impl Channel {
             let _ = tls.close(&mut self.output);
         }
         self.http2 = None;
-        (self.route, self.tunnel, self.layer) = (None, None, Layer::Socket);
+        self.route = None;
+        self.tunnel = None;
+        self.layer = Layer::Socket;
         std::mem::take(&mut self.output)
     }
 }

@@ -90,8 +90,8 @@ impl Driver for Epoll {
 
     fn receive(&mut self, connection: &mut Socket) -> io::Result<Received<'_>> {
         let fd = connection.as_raw_fd();
-        let room = &mut self.buffer[HEADROOM_BYTES..];
-        let (len, arrival_unix_ns) = retry(|| receive_with_time(fd, room))?;
+        let space = &mut self.buffer[HEADROOM_BYTES..];
+        let (len, arrival_unix_ns) = retry(|| receive_with_time(fd, space))?;
         Ok(Received {
             start: HEADROOM_BYTES,
             end: HEADROOM_BYTES + len,

@@ -3,7 +3,7 @@
 //!
 //! It does not touch sockets.
 
-use super::admission::Permit;
+use super::admission::HandshakePermit;
 use super::body::Body;
 use super::content_type;
 use super::error::{FetchError, Phase};
@@ -89,19 +89,19 @@ pub(super) struct Exchange {
     /// The index in `addresses` of the address that is tried first. `tried` counts how many
     /// addresses this fetch has moved on from there.
     pub(super) first_address: usize,
-    pub(super) tried: usize,
+    pub(super) addresses_tried: usize,
     /// The error from connecting to the first address.
     pub(super) connect_error: Option<FetchError>,
     pub(super) stage: Stage,
     /// The connection has served a request before.
-    pub(super) reused: bool,
+    pub(super) is_reused: bool,
     /// The request has already been retried once after a lost connection.
-    pub(super) retried: bool,
+    pub(super) was_retried: bool,
     /// The peer was seen to close its side.
     pub(super) peer_closed: bool,
     /// Whether this fetch counts against the limit on responses that are read concurrently
     /// (`FetcherLimits::responses_max`).
-    pub(super) has_slot: bool,
+    pub(super) has_response_slot: bool,
     pub(super) queued_for_slot: bool,
     /// Requests made, redirects included.
     pub(super) requests: u8,
@@ -109,19 +109,19 @@ pub(super) struct Exchange {
     pub(super) pending: Vec<u8>,
     /// How many of this fetch's unprocessed bytes are currently counted in the `BodyPool`'s total
     /// for all fetches.
-    pub(super) pending_counted: usize,
+    pub(super) pending_accounted_bytes: usize,
     /// Whether the whole response has arrived and only inflating it remains (`Flow::Finishing`).
     pub(super) is_finishing: bool,
-    pub(super) permit: Permit,
+    pub(super) permit: HandshakePermit,
     /// Whether the request has been queued in the connection's TLS and proxy layers (`Channel`).
-    pub(super) is_sealed: bool,
+    pub(super) is_request_queued: bool,
     pub(super) started: Now,
     last_arrival_unix_ns: Option<i64>,
     /// Bytes received, including response headers and redirects.
     pub(super) wire_bytes: u64,
     /// How much of the budgets of `Fetcher::poll` this fetch has used.
     pub(super) work_bytes: usize,
-    /// How long it has been able to make progress while other fetches had their turns.
+    /// How long this fetch was ready to make progress but waited for other fetches.
     pub(super) waited_ns: u64,
     reader: ResponseReader,
     keep_alive: bool,
@@ -140,20 +140,20 @@ impl Exchange {
             addresses,
             are_addresses_expired: false,
             first_address: 0,
-            tried: 0,
+            addresses_tried: 0,
             connect_error: None,
             stage: Stage::Connecting,
-            reused: false,
-            retried: false,
+            is_reused: false,
+            was_retried: false,
             peer_closed: false,
-            has_slot: false,
+            has_response_slot: false,
             queued_for_slot: false,
             requests: 1,
             pending: Vec::new(),
-            pending_counted: 0,
+            pending_accounted_bytes: 0,
             is_finishing: false,
-            permit: Permit::None,
-            is_sealed: false,
+            permit: HandshakePermit::None,
+            is_request_queued: false,
             started,
             last_arrival_unix_ns: None,
             wire_bytes: 0,
@@ -169,7 +169,8 @@ impl Exchange {
     /// The address in use or to be tried next, or `None` if all have been tried.
     pub(super) fn address(&self) -> Option<SocketAddr> {
         let len = self.addresses.len();
-        (self.tried < len).then(|| self.addresses[(self.first_address + self.tried) % len])
+        (self.addresses_tried < len)
+            .then(|| self.addresses[(self.first_address + self.addresses_tried) % len])
     }
 
     /// Whether any byte of the current response has arrived.
@@ -181,7 +182,7 @@ impl Exchange {
     pub(super) fn phase(&self) -> Phase {
         match (self.stage, &self.destination) {
             (Stage::Resolving, _) => Phase::Resolve,
-            _ if self.permit == Permit::Waiting => Phase::HandshakeQueue,
+            _ if self.permit == HandshakePermit::Waiting => Phase::HandshakeQueue,
             (Stage::Handshaking(phase), _) => phase,
             (Stage::Connecting, _) => match self.address().or(self.addresses.last().copied()) {
                 Some(address) => Phase::Connect(address),
@@ -208,7 +209,8 @@ impl Exchange {
         head: &mut Head,
         sink: &mut S,
     ) -> Result<Flow, FetchError> {
-        let (mut start, end) = (received.start, received.end);
+        let mut start = received.start;
+        let end = received.end;
         let mut rest = 0..0;
         loop {
             let step = match self.reader.step(&buffer[..end], &mut start, head) {
@@ -224,11 +226,12 @@ impl Exchange {
                 Step::Head => self.begin_body(id, head, pool, sink)?,
                 Step::Body(range) => match &mut self.destination {
                     Destination::Sink(body) => {
-                        let (from, len) = (range.start, range.len());
+                        let from = range.start;
+                        let len = range.len();
                         let used = body.feed(id, buffer, range, &mut rest, pool, sink)?;
                         if used < len {
                             self.reader.unread(len - used);
-                            body.keep(buffer, rest, pool)?;
+                            body.save_unconsumed(buffer, rest, pool)?;
                             return Ok(Flow::Paused(from + used));
                         }
                     }
@@ -250,7 +253,7 @@ impl Exchange {
                 },
                 Step::NeedMore => {
                     if let Destination::Sink(body) = &mut self.destination {
-                        body.keep(buffer, rest, pool)?;
+                        body.save_unconsumed(buffer, rest, pool)?;
                     }
                     return Ok(Flow::NeedMore);
                 }
@@ -324,7 +327,7 @@ impl Exchange {
         self.keep_alive = false;
         self.peer_closed = false;
         self.is_finishing = false;
-        self.is_sealed = false;
+        self.is_request_queued = false;
     }
 
     /// The statistics of a fetch that ends now.
@@ -343,14 +346,14 @@ impl Exchange {
                 _ => 0,
             },
             duration_ns,
-            connection_reused: self.reused,
+            connection_reused: self.is_reused,
         }
     }
 
     /// Returns this fetch's buffers to the pool.
     pub(super) fn release(&mut self, pool: &mut BodyPool) {
-        pool.give_buffer(std::mem::take(&mut self.pending));
-        pool.count_pending(&mut self.pending_counted, 0);
+        pool.return_buffer(std::mem::take(&mut self.pending));
+        pool.count_pending(&mut self.pending_accounted_bytes, 0);
         if let Destination::Sink(body) =
             std::mem::replace(&mut self.destination, Destination::Unknown)
         {

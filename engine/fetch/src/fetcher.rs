@@ -9,7 +9,7 @@ mod http2;
 mod layered;
 mod steps;
 
-use super::admission::Admission;
+use super::admission::HandshakeLimiter;
 use super::channel::Channel;
 use super::driver::{Driver, EVENTS_MAX, Event};
 use super::epoll::Epoll;
@@ -21,7 +21,7 @@ use super::request::FetchRequest;
 use super::response::{Head, ResponseError};
 use super::wake::LoopWaker;
 use super::{BodySink, Now};
-use addresses::Peer;
+use addresses::CompactAddress;
 use std::collections::VecDeque;
 use std::io;
 use std::net::SocketAddr;
@@ -31,10 +31,10 @@ use std::time::Duration;
 
 /// Each time a fetch is advanced, its system calls count as this many bytes in the budget that
 /// limits the work of a `Fetcher::poll` call.
-const TURN_BYTES: usize = 2 << 10;
-/// A fetch that has used this much of those budgets may be endless. It then shares a budget with
-/// others of its kind, and no longer makes the fetcher count as behind.
-const LONG_BYTES: usize = 16 << 20;
+const TURN_COST_BYTES: usize = 2 << 10;
+/// A fetch that has processed this many bytes may be endless. Such long fetches share a separate
+/// budget per poll, and do not make the fetcher count as behind.
+const LONG_FETCH_BYTES: usize = 16 << 20;
 
 /// One target's connection and its fetch in flight, if any.
 #[derive(Debug)]
@@ -46,11 +46,11 @@ struct Entry<C> {
     /// id, so that events of an earlier connection can be recognised.
     generation: u32,
     /// Whether this target is in a queue of fetches that can make progress (`Fetcher::ready`).
-    queued: bool,
+    is_queued: bool,
     /// Whether this target is in the list of targets with an idle connection (`Fetcher::idle`).
-    in_idle: bool,
+    is_listed_idle: bool,
     /// The address connected to, or to be tried first.
-    address: Peer,
+    address: CompactAddress,
     exchange: Option<Box<Exchange>>,
 }
 
@@ -60,18 +60,19 @@ pub struct Fetcher<D: Driver = Epoll> {
     driver: D,
     limits: FetcherLimits,
     entries: Vec<Entry<D::Connection>>,
-    /// The ids of the targets whose fetch can make progress, without duplicates, and since when.
+    /// The ids of the targets whose fetch can make progress, without duplicates, each with the time
+    /// at which it became ready.
     ready: VecDeque<(u32, u64)>,
-    /// The ids of those whose fetch is beyond `LONG_BYTES`.
+    /// The ids of the ready targets whose fetch has exceeded `LONG_FETCH_BYTES`.
     ready_long: VecDeque<u32>,
     /// The monotonic time of the latest poll.
     polled_ns: u64,
     is_behind: bool,
     /// The ids of the targets that wait because the limit on concurrently read responses is
     /// reached. Some may no longer be waiting.
-    parked: VecDeque<u32>,
+    waiting_for_slot: VecDeque<u32>,
     slots_used: usize,
-    admission: Admission,
+    handshake_limiter: HandshakeLimiter,
     in_flight: usize,
     /// Counts connect steps and partial responses; see [`Fetcher::activity`].
     activity: u64,
@@ -89,7 +90,7 @@ pub struct Fetcher<D: Driver = Epoll> {
 }
 
 /// The outcome of advancing a fetch once.
-enum Turn {
+enum TurnOutcome {
     /// The fetch is waiting for a socket event.
     Wait,
     /// The fetch has more work and must be queued again.
@@ -124,9 +125,9 @@ impl<D: Driver> Fetcher<D> {
             ready_long: VecDeque::new(),
             polled_ns: 0,
             is_behind: false,
-            parked: VecDeque::new(),
+            waiting_for_slot: VecDeque::new(),
             slots_used: 0,
-            admission: Admission::default(),
+            handshake_limiter: HandshakeLimiter::default(),
             in_flight: 0,
             activity: 0,
             flow_bytes: 0,
@@ -157,7 +158,7 @@ impl<D: Driver> Fetcher<D> {
     }
 
     /// Handles socket events and advances fetches until about `poll_bytes_max` bytes have been
-    /// processed, and as many of very long responses. Returns whether work is left.
+    /// processed, plus as many again for very long responses. Returns whether work is left.
     ///
     /// # Errors
     /// The driver's event queue failed, which is fatal for the shard.
@@ -226,7 +227,8 @@ impl<D: Driver> Fetcher<D> {
         };
         if exchange.stage == Stage::Connecting {
             // The next scrape starts with the address after the one that timed out.
-            let next = (exchange.first_address + exchange.tried + 1) % exchange.addresses.len();
+            let next =
+                (exchange.first_address + exchange.addresses_tried + 1) % exchange.addresses.len();
             entry.address = exchange.addresses[next].into();
         }
         let error = FetchError::Timeout(exchange.phase());
@@ -238,7 +240,7 @@ impl<D: Driver> Fetcher<D> {
         let Some(entry) = self.entries.get_mut(id as usize) else {
             return;
         };
-        entry.address = Peer::None;
+        entry.address = CompactAddress::None;
         match entry.exchange.take() {
             Some(exchange) => self.end(id, exchange, false),
             None => self.close(id),
@@ -299,7 +301,8 @@ impl<D: Driver> Fetcher<D> {
     /// The fetcher's memory use. Cheap to compute.
     pub fn memory_use(&self) -> MemoryUse {
         let bodies = self.pool.memory_use();
-        let queues = self.ready_long.capacity() + self.parked.capacity() + self.idle.capacity();
+        let queues =
+            self.ready_long.capacity() + self.waiting_for_slot.capacity() + self.idle.capacity();
         MemoryUse {
             connections_bytes: self.entries.capacity() * size_of::<Entry<D::Connection>>()
                 + self.in_flight * size_of::<Exchange>()
@@ -317,7 +320,7 @@ impl<D: Driver> Fetcher<D> {
 
     /// Whether all per-fetch resources have been released.
     #[cfg(test)]
-    pub(super) fn holds_nothing(&self) -> bool {
+    pub(super) fn has_released_all(&self) -> bool {
         let bodies_bytes = self.pool.memory_use().bodies_bytes;
         (self.in_flight, self.slots_used, bodies_bytes) == (0, 0, 0)
     }
@@ -348,11 +351,13 @@ impl<D: Driver> Fetcher<D> {
 
     fn enqueue(&mut self, id: u32) {
         let entry = &mut self.entries[id as usize];
-        if std::mem::replace(&mut entry.queued, true) {
+        if std::mem::replace(&mut entry.is_queued, true) {
             return;
         }
         match &entry.exchange {
-            Some(exchange) if exchange.work_bytes > LONG_BYTES => self.ready_long.push_back(id),
+            Some(exchange) if exchange.work_bytes > LONG_FETCH_BYTES => {
+                self.ready_long.push_back(id)
+            }
             _ => self.ready.push_back((id, self.polled_ns)),
         }
     }
@@ -360,9 +365,9 @@ impl<D: Driver> Fetcher<D> {
     /// Advances a fetch that was taken from a queue.
     fn give_turn<S: BodySink>(&mut self, id: u32, now: Now, sink: &mut S) {
         let entry = &mut self.entries[id as usize];
-        entry.queued = false;
+        entry.is_queued = false;
         if let Some(exchange) = entry.exchange.take() {
-            self.pool.budget = self.pool.budget.saturating_sub(TURN_BYTES);
+            self.pool.budget = self.pool.budget.saturating_sub(TURN_COST_BYTES);
             self.run(id, exchange, now, sink);
         }
     }
@@ -374,7 +379,7 @@ impl<D: Driver> Fetcher<D> {
             let wire_bytes = exchange.wire_bytes;
             let budget = self.pool.budget;
             let error = match self.advance(id, &mut exchange, sink) {
-                Ok(Turn::Ended { keep_alive }) => match exchange.take_after_drain() {
+                Ok(TurnOutcome::Ended { keep_alive }) => match exchange.take_after_drain() {
                     None => {
                         let stats = exchange.stats(now);
                         self.note_success(id, &exchange);
@@ -394,12 +399,13 @@ impl<D: Driver> Fetcher<D> {
                     let is_connecting = exchange.stage == Stage::Connecting;
                     self.activity += u64::from(is_connecting || has_received);
                     self.flow_bytes += exchange.wire_bytes - wire_bytes;
-                    exchange.work_bytes += TURN_BYTES + budget.saturating_sub(self.pool.budget);
+                    exchange.work_bytes +=
+                        TURN_COST_BYTES + budget.saturating_sub(self.pool.budget);
                     let pending_bytes = exchange.pending.len();
                     self.pool
-                        .count_pending(&mut exchange.pending_counted, pending_bytes);
+                        .count_pending(&mut exchange.pending_accounted_bytes, pending_bytes);
                     self.entries[id as usize].exchange = Some(exchange);
-                    if matches!(turn, Turn::Again) {
+                    if matches!(turn, TurnOutcome::Again) {
                         self.enqueue(id);
                     }
                     return;
@@ -408,12 +414,16 @@ impl<D: Driver> Fetcher<D> {
             };
             // A server may close a keep-alive connection just as the request is sent, so retry
             // once.
-            if exchange.reused && !exchange.retried && !exchange.has_response() && is_lost(&error) {
+            if exchange.is_reused
+                && !exchange.was_retried
+                && !exchange.has_response()
+                && is_connection_lost(&error)
+            {
                 self.close(id);
                 exchange.expect_response(&mut self.pool);
-                exchange.reused = false;
-                exchange.retried = true;
-                exchange.tried = 0;
+                exchange.is_reused = false;
+                exchange.was_retried = true;
+                exchange.addresses_tried = 0;
                 exchange.stage = Stage::Connecting;
                 continue;
             }
@@ -425,22 +435,22 @@ impl<D: Driver> Fetcher<D> {
     fn end(&mut self, id: u32, mut exchange: Box<Exchange>, keep_alive: bool) {
         exchange.release(&mut self.pool);
         self.release_slot(&mut exchange);
-        self.admission.release(id, &mut exchange.permit);
+        self.handshake_limiter.release(id, &mut exchange.permit);
         self.in_flight -= 1;
         let entry = &mut self.entries[id as usize];
         if !keep_alive {
             self.close(id);
-        } else if !std::mem::replace(&mut entry.in_idle, true) {
+        } else if !std::mem::replace(&mut entry.is_listed_idle, true) {
             self.idle.push(id);
         }
     }
 
     fn release_slot(&mut self, exchange: &mut Exchange) {
-        if !std::mem::take(&mut exchange.has_slot) {
+        if !std::mem::take(&mut exchange.has_response_slot) {
             return;
         }
         self.slots_used -= 1;
-        while let Some(id) = self.parked.pop_front() {
+        while let Some(id) = self.waiting_for_slot.pop_front() {
             let waits = self.entries[id as usize].exchange.as_mut();
             if let Some(next) = waits.filter(|next| next.queued_for_slot) {
                 next.queued_for_slot = false;
@@ -485,9 +495,9 @@ impl<D: Driver> Fetcher<D> {
                 connection: None,
                 channel: None,
                 generation: 0,
-                queued: false,
-                in_idle: false,
-                address: Peer::None,
+                is_queued: false,
+                is_listed_idle: false,
+                address: CompactAddress::None,
                 exchange: None,
             });
         }
@@ -513,7 +523,7 @@ impl<D: Driver> Fetcher<D> {
         exchange.first_address = first_address.unwrap_or(0);
         exchange.are_addresses_expired = are_expired;
         if first_address.is_some() && entry.connection.is_some() && is_same_route {
-            exchange.reused = true;
+            exchange.is_reused = true;
             exchange.stage = Stage::Sending(0);
         } else {
             self.close(id);
@@ -532,7 +542,7 @@ impl<D: Driver> Fetcher<D> {
 
 /// Whether the error suggests that the server had closed the connection, or no longer answered its
 /// keep-alive probes.
-fn is_lost(error: &FetchError) -> bool {
+fn is_connection_lost(error: &FetchError) -> bool {
     match error {
         FetchError::Connection { errno, .. } => matches!(
             *errno,

@@ -38,8 +38,8 @@ pub fn http_response(data: &[u8]) {
         assert_eq!(whole, respond(data, part), "split in parts of {part}");
     }
     let content = gunzip(&whole.body, whole.body.len().max(1), 64 * 1024);
-    for (part, room) in [(1, usize::from(seed) + 1), (usize::from(seed) + 1, 64)] {
-        let split = gunzip(&whole.body, part, room);
+    for (part, capacity) in [(1, usize::from(seed) + 1), (usize::from(seed) + 1, 64)] {
+        let split = gunzip(&whole.body, part, capacity);
         assert_eq!(content.1, split.1, "split in parts of {part}");
         // The output lengths may differ, because an error may be detected before all preceding
         // output is written.
@@ -101,10 +101,10 @@ fn respond(data: &[u8], part: usize) -> Outcome {
     outcome
 }
 
-fn gunzip(data: &[u8], part: usize, room: usize) -> (Vec<u8>, Result<(), GzipError>) {
+fn gunzip(data: &[u8], part: usize, capacity: usize) -> (Vec<u8>, Result<(), GzipError>) {
     let mut gunzip = Gunzip::default();
     let mut content = Vec::new();
-    let mut window = vec![0; room];
+    let mut window = vec![0; capacity];
     for input in data.chunks(part) {
         let mut read = 0;
         loop {
@@ -118,7 +118,7 @@ fn gunzip(data: &[u8], part: usize, room: usize) -> (Vec<u8>, Result<(), GzipErr
                 content.truncate(CONTENT_BYTES_MAX);
                 return (content, Ok(()));
             }
-            if read == input.len() && progress.written < room {
+            if read == input.len() && progress.written < capacity {
                 break;
             }
         }

@@ -91,7 +91,7 @@ impl Http2 {
         let mut response = pool.take_buffer();
         let result = self.read_response(&mut response);
         input.range = 0..response.len();
-        pool.give_buffer(std::mem::replace(&mut input.owned, response));
+        pool.return_buffer(std::mem::replace(&mut input.owned, response));
         result.map(|()| self.frames())
     }
 
@@ -201,7 +201,8 @@ fn failure(error: &h2::Error, has_head: bool) -> FetchError {
     }
 }
 
-/// What `h2` has in place of a socket. It needs no waker, because it is polled after each change.
+/// The in-memory stream that `h2` uses instead of a socket. It needs no waker, because it is polled
+/// after each change.
 #[derive(Clone, Default)]
 struct Pipe(Arc<Mutex<Buffers>>);
 

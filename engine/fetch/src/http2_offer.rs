@@ -1,13 +1,15 @@
-//! Decides for how long HTTP/2 is offered to a target that has refused HTTP/1.1 (pure).
+//! Decides for how long HTTP/2 is offered to a target that has refused HTTP/1.1. It does no I/O.
 //!
-//! A server that restarts looks like one that refuses, and most servers choose HTTP/2 if they can.
-//! So the first refusal counts only for its own fetch, and each further one in a row for longer.
+//! A restarting server looks like one that refuses HTTP/1.1, and most servers choose the costlier
+//! HTTP/2 whenever it is offered. So after the first refusal HTTP/2 is offered only for that fetch,
+//! and after each further consecutive refusal for a longer time.
 
 const MINUTE_NS: u64 = 60_000_000_000;
 /// How long the offer lasts after the first, second and later refusals in a row.
 const PERIODS_MINUTES: [u64; 5] = [0, 1, 4, 16, 60];
 
-/// One target's offer. Each `started_ns` is the time at which a fetch began.
+/// Whether, and until when, HTTP/2 is offered to one target. In the methods, `started_ns` is the
+/// time at which the fetch began.
 #[derive(Default)]
 pub(crate) struct Http2Offer {
     refusals: usize,
@@ -16,18 +18,18 @@ pub(crate) struct Http2Offer {
 
 impl Http2Offer {
     /// Whether the fetch offers HTTP/2 on new connections.
-    pub(crate) fn holds(&self, started_ns: u64) -> bool {
+    pub(crate) fn is_active(&self, started_ns: u64) -> bool {
         self.refusals > 0 && started_ns <= self.until_ns
     }
 
     /// Whether the offer may also hold for the next fetch.
-    pub(crate) fn outlasts(&self, started_ns: u64) -> bool {
+    pub(crate) fn outlasts_fetch(&self, started_ns: u64) -> bool {
         started_ns < self.until_ns
     }
 
     /// Notes a refusal of HTTP/1.1. Returns false if the fetch has already made the offer.
     pub(crate) fn begin(&mut self, started_ns: u64) -> bool {
-        if self.holds(started_ns) {
+        if self.is_active(started_ns) {
             return false;
         }
         self.refusals = (self.refusals + 1).min(PERIODS_MINUTES.len());

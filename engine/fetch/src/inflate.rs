@@ -146,9 +146,11 @@ impl Gunzip {
 
     /// Inflates deflate data; stays in `Stage::Data` until its end.
     fn data(&mut self, input: &[u8], output: &mut [u8]) -> Result<(usize, usize), GzipError> {
-        let (mut read, mut written) = (0, 0);
+        let mut read = 0;
+        let mut written = 0;
         loop {
-            let (in_before, out_before) = (self.raw.total_in(), self.raw.total_out());
+            let in_before = self.raw.total_in();
+            let out_before = self.raw.total_out();
             let status = self
                 .raw
                 .decompress(

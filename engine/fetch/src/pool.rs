@@ -22,14 +22,14 @@ const GUNZIP_BYTES: usize = 48 * 1024;
 const TRIM_PERIOD_NS: u64 = 15_000_000_000;
 /// A lower bound on the gzip compression ratio of metrics. A body is buffered for decompression in
 /// one call only while its compressed size times this ratio is at most `whole_body_bytes_max`.
-const COLLECTED_SHARE: usize = 4;
+const GZIP_RATIO_MIN: usize = 4;
 
 /// The buffers and limits that all bodies of a shard share.
 #[derive(Debug)]
 pub(super) struct BodyPool {
     /// Scratch space that holds nothing between calls.
     pub(super) window: Vec<u8>,
-    whole: Option<WholeGunzip>,
+    one_shot_gunzip: Option<WholeGunzip>,
     #[allow(
         clippy::vec_box,
         reason = "decoders are lent out boxed, to keep the state of a fetch cheap to move"
@@ -47,13 +47,13 @@ pub(super) struct BodyPool {
     limits: FetcherLimits,
     /// The bytes that may still be read or written in the current `Fetcher::poll` call.
     pub(super) budget: usize,
-    period: Period,
+    period: TrimPeriod,
 }
 
 /// The peak use of the pool since unused memory was last freed, which happens every
 /// `TRIM_PERIOD_NS`.
 #[derive(Debug, Clone, Copy)]
-struct Period {
+struct TrimPeriod {
     began_ns: u64,
     window_bytes: usize,
     spare_gunzips: usize,
@@ -64,7 +64,7 @@ impl BodyPool {
     pub(super) fn new(limits: FetcherLimits) -> BodyPool {
         BodyPool {
             window: vec![0; WINDOW_BYTES],
-            whole: (limits.whole_body_bytes_max > 0)
+            one_shot_gunzip: (limits.whole_body_bytes_max > 0)
                 .then(WholeGunzip::new)
                 .flatten(),
             gunzips: Vec::new(),
@@ -76,7 +76,7 @@ impl BodyPool {
             pending_bytes: 0,
             limits,
             budget: 0,
-            period: Period {
+            period: TrimPeriod {
                 began_ns: 0,
                 window_bytes: 0,
                 spare_gunzips: 0,
@@ -93,7 +93,7 @@ impl BodyPool {
         self.limits.carry_bytes_max
     }
 
-    /// Returns an empty buffer. Hand it back with `give_buffer`.
+    /// Returns an empty buffer. Hand it back with `return_buffer`.
     pub(super) fn take_buffer(&mut self) -> Vec<u8> {
         let buffer = self.buffers.pop().unwrap_or_default();
         self.buffers_bytes -= buffer.capacity();
@@ -101,7 +101,7 @@ impl BodyPool {
         buffer
     }
 
-    pub(super) fn give_buffer(&mut self, mut buffer: Vec<u8>) {
+    pub(super) fn return_buffer(&mut self, mut buffer: Vec<u8>) {
         let capacity = buffer.capacity();
         let fits = self.buffers_bytes + capacity <= POOLED_BYTES_MAX;
         if capacity > 0 && fits && self.buffers.len() < POOLED_MAX {
@@ -111,7 +111,7 @@ impl BodyPool {
         }
     }
 
-    /// Returns a freshly reset gzip reader. Hand it back with `give_gunzip`.
+    /// Returns a freshly reset gzip reader. Hand it back with `return_gunzip`.
     pub(super) fn take_gunzip(&mut self) -> Box<Gunzip> {
         let mut gunzip = self.gunzips.pop().unwrap_or_default();
         self.period.spare_gunzips = self.period.spare_gunzips.min(self.gunzips.len());
@@ -120,7 +120,7 @@ impl BodyPool {
         gunzip
     }
 
-    pub(super) fn give_gunzip(&mut self, gunzip: Box<Gunzip>) {
+    pub(super) fn return_gunzip(&mut self, gunzip: Box<Gunzip>) {
         self.gunzips_lent -= 1;
         if self.gunzips.len() < POOLED_MAX {
             self.gunzips.push(gunzip);
@@ -128,10 +128,11 @@ impl BodyPool {
     }
 
     /// Grows the scratch buffer `window` to at least `bytes`.
-    pub(super) fn need_window(&mut self, bytes: usize) {
+    pub(super) fn grow_window(&mut self, bytes: usize) {
         self.period.window_bytes = self.period.window_bytes.max(bytes);
         if self.window.len() < bytes {
-            // Not by doubling: after each trim, a body with one more byte would double it.
+            // Grow in small steps instead of doubling. Otherwise, after each trim, a body with one
+            // more byte would double the buffer.
             let capacity = bytes.next_multiple_of(1 << bytes.ilog2().saturating_sub(4));
             self.window.reserve_exact(capacity - self.window.len());
             self.window.resize(bytes, 0);
@@ -140,12 +141,12 @@ impl BodyPool {
 
     /// Whether a body of this compressed size may be buffered for one-shot inflation.
     pub(super) fn may_collect(&self, bytes: u64) -> bool {
-        let bytes_max = self.limits.whole_body_bytes_max / COLLECTED_SHARE;
-        self.whole.is_some() && bytes <= bytes_max as u64
+        let bytes_max = self.limits.whole_body_bytes_max / GZIP_RATIO_MIN;
+        self.one_shot_gunzip.is_some() && bytes <= bytes_max as u64
     }
 
     /// Whether `more_bytes` can be buffered without exceeding `collected_bytes_max`.
-    pub(super) fn has_room_to_collect(&self, more_bytes: usize) -> bool {
+    pub(super) fn has_capacity_to_collect(&self, more_bytes: usize) -> bool {
         self.collected_bytes + more_bytes <= self.limits.collected_bytes_max
     }
 
@@ -156,10 +157,10 @@ impl BodyPool {
         let bytes_max = bytes_max.min(self.limits.line_bytes_max);
         let bytes = claimed_bytes(stream)
             .filter(|bytes| *bytes <= bytes_max && (*bytes as u64) < body_bytes_limit)?;
-        self.need_window(bytes);
+        self.grow_window(bytes);
         self.budget = self.budget.saturating_sub(stream.len() + bytes);
         let content = &mut self.window[..bytes];
-        self.whole
+        self.one_shot_gunzip
             .as_mut()?
             .inflate(stream, content)
             .then_some(bytes)
@@ -201,7 +202,7 @@ impl BodyPool {
         let spare = self.period.spare_buffers.saturating_sub(POOLED_MIN);
         self.buffers.drain(..spare);
         self.buffers_bytes = self.buffers.iter().map(Vec::capacity).sum();
-        self.period = Period {
+        self.period = TrimPeriod {
             began_ns: now_ns,
             window_bytes: 0,
             spare_gunzips: self.gunzips.len(),
@@ -242,7 +243,7 @@ mod tests {
     #[test]
     fn few_buffers_of_large_bodies_are_kept() {
         let mut pool = BodyPool::new(FetcherLimits::default());
-        (0..30).for_each(|_| pool.give_buffer(Vec::with_capacity(100_000)));
+        (0..30).for_each(|_| pool.return_buffer(Vec::with_capacity(100_000)));
         assert_eq!(pool.memory_use().pooled_bytes, WINDOW_BYTES + 200_000);
         pool.take_buffer();
         assert_eq!(pool.memory_use().pooled_bytes, WINDOW_BYTES + 100_000);
@@ -256,13 +257,13 @@ mod tests {
         let gunzips: Vec<_> = (0..20).map(|_| pool.take_gunzip()).collect();
         let buffers: Vec<_> = (0..20).map(|_| pool.take_buffer()).collect();
         assert!(pool.memory_use().bodies_bytes >= 20 * GUNZIP_BYTES);
-        pool.need_window(1 << 20);
+        pool.grow_window(1 << 20);
         gunzips
             .into_iter()
-            .for_each(|gunzip| pool.give_gunzip(gunzip));
+            .for_each(|gunzip| pool.return_gunzip(gunzip));
         for mut buffer in buffers {
             buffer.reserve(1000);
-            pool.give_buffer(buffer);
+            pool.return_buffer(buffer);
         }
         assert_eq!(pool.memory_use().bodies_bytes, 0);
         let burst = pool.memory_use().pooled_bytes;
@@ -272,7 +273,8 @@ mod tests {
         pool.trim(116 * SECOND_NS);
         assert_eq!(pool.memory_use().pooled_bytes, burst);
         let few: Vec<_> = (0..5).map(|_| pool.take_gunzip()).collect();
-        few.into_iter().for_each(|gunzip| pool.give_gunzip(gunzip));
+        few.into_iter()
+            .for_each(|gunzip| pool.return_gunzip(gunzip));
         pool.trim(130 * SECOND_NS);
         assert_eq!(pool.memory_use().pooled_bytes, burst);
         pool.trim(131 * SECOND_NS);

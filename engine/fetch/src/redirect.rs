@@ -70,7 +70,8 @@ pub(super) fn hop(request: &FetchRequest, location: &str, requests: u8) -> Resul
     let next = FetchRequest::new(&host_field, &path, request.settings().clone())
         .map_err(|error| fault(error.to_string()))?;
     let next = request.redirected(next, is_https, keeps_secrets)?;
-    let ((host, port), before) = (next.peer(), request.peer());
+    let (host, port) = next.peer();
+    let before = request.peer();
     let authority = match host.parse() {
         _ if host.eq_ignore_ascii_case(before.0) && port == before.1 => Authority::Same,
         Ok(ip) => Authority::Address(SocketAddr::new(ip, port)),

@@ -119,15 +119,15 @@ pub struct FetchRequest {
     settings: Arc<RequestSettings>,
     /// How the request reaches its target (TLS, proxy or Unix socket) and with which credentials.
     /// `None` for plain HTTP directly to the host.
-    via: Option<Box<Via>>,
+    via: Option<Box<RequestPath>>,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]
-struct Via {
+struct RequestPath {
     transport: Transport,
     route: Option<Arc<Route>>,
     /// Whether a redirect led away from the original host, so that credentials must be withheld.
-    is_foreign: bool,
+    is_other_host: bool,
 }
 
 impl FetchRequest {
@@ -183,10 +183,10 @@ impl FetchRequest {
                 return Err(FetchError::Network { address });
             }
         }
-        let via = Via {
+        let via = RequestPath {
             transport,
             route,
-            is_foreign: false,
+            is_other_host: false,
         };
         self.via = (via.transport != Transport::default()).then(|| Box::new(via));
         Ok(self)
@@ -205,7 +205,7 @@ impl FetchRequest {
             ..transport.unwrap_or_default()
         })?;
         if let Some(via) = &mut next.via {
-            via.is_foreign = !keeps_secrets || self.withholds_credentials();
+            via.is_other_host = !keeps_secrets || self.withholds_credentials();
         }
         Ok(next)
     }
@@ -278,7 +278,7 @@ impl FetchRequest {
     }
 
     pub(crate) fn withholds_credentials(&self) -> bool {
-        self.via.as_ref().is_some_and(|via| via.is_foreign)
+        self.via.as_ref().is_some_and(|via| via.is_other_host)
     }
 
     /// The job's headers that are sent with this request.

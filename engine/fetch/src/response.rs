@@ -43,7 +43,7 @@ pub enum ResponseError {
     #[error("malformed chunked body: {0}")]
     Chunk(&'static str),
     /// The connection closed before the first byte, for example a stale keep-alive connection.
-    #[error("EOF: the server closed the connection before it answered")]
+    #[error("EOF: the server closed the connection before it responded")]
     NoResponse,
     /// The connection closed in the middle of the response head.
     #[error("unexpected EOF: the server closed the connection inside the response head")]

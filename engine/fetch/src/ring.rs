@@ -19,7 +19,7 @@ use completions::Operation;
 use io_uring::types::{CancelBuilder, Fd, SubmitArgs, Timespec};
 use io_uring::{IoUring, opcode, squeue};
 use slab::Slab;
-use slot::{Armed, Chunk, Connecting, Slot};
+use slot::{Chunk, Connecting, PendingRead, Slot};
 use socket2::SockAddr;
 use std::io;
 use std::net::{Shutdown, SocketAddr};
@@ -33,7 +33,7 @@ const QUEUED_MAX: u32 = 512;
 /// The size of the completion queue. The kernel handles overflow, but more slowly.
 const COMPLETIONS_MAX: u32 = 4096;
 /// The size in bytes of the buffer for reading with recvmsg(2) instead of io_uring.
-const DIRECT_BYTES: usize = 64 * 1024;
+const RECVMSG_BYTES: usize = 64 * 1024;
 /// Free space before the bytes that are read with recvmsg(2) instead of io_uring. An incomplete
 /// line from the previous read is copied there.
 const HEADROOM_BYTES: usize = 8 * 1024;
@@ -51,8 +51,8 @@ pub struct Uring {
     /// For each filled buffer, its data range and the next buffer of the same connection.
     chunks: Box<[Chunk]>,
     /// The buffer that the caller currently borrows.
-    lent: Option<u16>,
-    direct: Box<[u8]>,
+    borrowed_buffer: Option<u16>,
+    recvmsg_buffer: Box<[u8]>,
     send_buffers: Vec<Vec<u8>>,
     /// Counts the submissions to the kernel. A connection notes the count when it queues an
     /// operation, and can tell from it later whether the operation has been submitted.
@@ -103,8 +103,8 @@ impl Uring {
             message,
             slots: Slab::new(),
             chunks: vec![Chunk::default(); usize::from(BUFFERS)].into(),
-            lent: None,
-            direct: vec![0; HEADROOM_BYTES + DIRECT_BYTES].into(),
+            borrowed_buffer: None,
+            recvmsg_buffer: vec![0; HEADROOM_BYTES + RECVMSG_BYTES].into(),
             send_buffers: Vec::new(),
             submissions: 0,
             waker,
@@ -144,7 +144,7 @@ impl Uring {
     /// Queues an io_uring receive or poll operation for a connection that has neither pending.
     fn arm(&mut self, index: u32) {
         let slot = &self.slots[index as usize];
-        let (Some(socket), Armed::No) = (&slot.socket, slot.armed) else {
+        let (Some(socket), PendingRead::No) = (&slot.socket, slot.armed) else {
             return;
         };
         let fd = Fd(socket.as_raw_fd());
@@ -155,13 +155,13 @@ impl Uring {
             let entry = opcode::RecvMsgMulti::new(fd, message, GROUP).build();
             (
                 entry.user_data(Operation::Receive.user_data(index)),
-                Armed::Receive,
+                PendingRead::Receive,
             )
         } else {
             let entry = opcode::PollAdd::new(fd, libc::POLLIN as u32).build();
             (
                 entry.user_data(Operation::Poll.user_data(index)),
-                Armed::Poll,
+                PendingRead::Poll,
             )
         };
         if self.push(&entry) {
@@ -173,7 +173,7 @@ impl Uring {
 
     /// Returns the borrowed buffer to the kernel.
     fn return_borrowed(&mut self) {
-        if let Some(buffer) = self.lent.take() {
+        if let Some(buffer) = self.borrowed_buffer.take() {
             self.buffers.give_back(buffer);
         }
     }
@@ -207,7 +207,8 @@ impl Uring {
         let socket = open(&address, 0).map_err(socket_error)?;
         let fd = Fd(socket.as_raw_fd());
         let address = Box::new(address);
-        let (at, len) = (address.as_ptr(), address.len());
+        let at = address.as_ptr();
+        let len = address.len();
         let index = self.slots.insert(Slot::new(socket, token, address)) as u32;
         let entry = opcode::Connect::new(fd, at.cast(), len).build();
         if !self.push(&entry.user_data(Operation::Connect.user_data(index))) {
@@ -273,7 +274,7 @@ impl Driver for Uring {
         let slot = &mut self.slots[index as usize];
         if let Some((buffer, chunk)) = slot.pop(&self.chunks) {
             let drained = slot.is_quiet();
-            self.lent = Some(buffer);
+            self.borrowed_buffer = Some(buffer);
             if drained {
                 // Queue the next receive or poll operation now: if this data ends the response, the
                 // caller will not read again, and the connection would be left unwatched.
@@ -284,10 +285,10 @@ impl Driver for Uring {
                 start: chunk.start as usize,
                 end: chunk.end as usize,
                 arrival_unix_ns: chunk.arrival_unix_ns,
-                drained: drained && self.slots[index as usize].armed != Armed::No,
+                drained: drained && self.slots[index as usize].armed != PendingRead::No,
             });
         }
-        if slot.ended {
+        if slot.has_eof {
             return Ok(Received {
                 buffer: &mut [],
                 start: 0,
@@ -299,14 +300,18 @@ impl Driver for Uring {
         if let Some(errno) = slot.error {
             return Err(io::Error::from_raw_os_error(errno));
         }
-        let Some(socket) = slot.socket.as_ref().filter(|_| slot.armed == Armed::No) else {
+        let Some(socket) = slot
+            .socket
+            .as_ref()
+            .filter(|_| slot.armed == PendingRead::No)
+        else {
             return Err(io::ErrorKind::WouldBlock.into());
         };
         let fd = socket.as_raw_fd();
-        let room = &mut self.direct[HEADROOM_BYTES..];
-        let result = retry(|| receive_with_time(fd, room));
+        let space = &mut self.recvmsg_buffer[HEADROOM_BYTES..];
+        let result = retry(|| receive_with_time(fd, space));
         let drained = match &result {
-            Ok((len, _)) => (1..DIRECT_BYTES).contains(len),
+            Ok((len, _)) => (1..RECVMSG_BYTES).contains(len),
             Err(error) => error.kind() == io::ErrorKind::WouldBlock,
         };
         if drained {
@@ -317,8 +322,8 @@ impl Driver for Uring {
             start: HEADROOM_BYTES,
             end: HEADROOM_BYTES + len,
             arrival_unix_ns,
-            drained: drained && self.slots[index as usize].armed != Armed::No,
-            buffer: &mut self.direct,
+            drained: drained && self.slots[index as usize].armed != PendingRead::No,
+            buffer: &mut self.recvmsg_buffer,
         })
     }
 
@@ -328,7 +333,7 @@ impl Driver for Uring {
         if !slot.is_quiet() {
             return false;
         }
-        if slot.armed == Armed::No {
+        if slot.armed == PendingRead::No {
             if !slot.socket.as_ref().is_some_and(is_quiet) {
                 return false;
             }
@@ -410,7 +415,7 @@ impl Driver for Uring {
 
     fn memory_bytes(&self) -> usize {
         self.buffers.bytes()
-            + self.direct.len()
+            + self.recvmsg_buffer.len()
             + self.slots.capacity() * size_of::<Slot>()
             + self.send_buffers.iter().map(Vec::capacity).sum::<usize>()
     }

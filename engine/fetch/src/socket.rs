@@ -40,10 +40,11 @@ pub(super) fn is_quiet(socket: &Socket) -> bool {
     recv(socket.as_raw_fd(), &mut [0], flags) == Err(Errno::EAGAIN)
 }
 
-/// Receives into `room`. Returns the length, and the arrival time of the last byte in nanoseconds
+/// Receives into `space`. Returns the length, and the arrival time of the last byte in nanoseconds
 /// since the Unix epoch.
-pub(super) fn receive_with_time(fd: i32, room: &mut [u8]) -> io::Result<(usize, Option<i64>)> {
-    let (mut parts, mut control) = ([IoSliceMut::new(room)], Control([0; 64]));
+pub(super) fn receive_with_time(fd: i32, space: &mut [u8]) -> io::Result<(usize, Option<i64>)> {
+    let mut parts = [IoSliceMut::new(space)];
+    let mut control = Control([0; 64]);
     let message = recvmsg::<()>(fd, &mut parts, Some(&mut control.0), MsgFlags::MSG_DONTWAIT)?;
     let mut controls = message.cmsgs().into_iter().flatten();
     let arrival = controls.find_map(|control| match control {

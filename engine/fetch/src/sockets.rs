@@ -29,7 +29,7 @@ pub enum Connection {
     Uring(RingConnection),
 }
 
-const FOREIGN: &str = "BUG: the connection belongs to the other I/O backend";
+const WRONG_BACKEND: &str = "BUG: the connection belongs to the other I/O backend";
 
 impl Driver for Sockets {
     type Connection = Connection;
@@ -52,7 +52,7 @@ impl Driver for Sockets {
         match (self, connection) {
             (Self::Epoll(driver), Connection::Epoll(own)) => driver.send(own, bytes),
             (Self::Uring(driver), Connection::Uring(own)) => driver.send(own, bytes),
-            _ => panic!("{FOREIGN}"),
+            _ => panic!("{WRONG_BACKEND}"),
         }
     }
 
@@ -60,7 +60,7 @@ impl Driver for Sockets {
         match (self, connection) {
             (Self::Epoll(driver), Connection::Epoll(own)) => driver.receive(own),
             (Self::Uring(driver), Connection::Uring(own)) => driver.receive(own),
-            _ => panic!("{FOREIGN}"),
+            _ => panic!("{WRONG_BACKEND}"),
         }
     }
 
@@ -68,7 +68,7 @@ impl Driver for Sockets {
         match (self, connection) {
             (Self::Epoll(driver), Connection::Epoll(own)) => driver.is_quiet(own),
             (Self::Uring(driver), Connection::Uring(own)) => driver.is_quiet(own),
-            _ => panic!("{FOREIGN}"),
+            _ => panic!("{WRONG_BACKEND}"),
         }
     }
 
@@ -76,7 +76,7 @@ impl Driver for Sockets {
         match (self, connection) {
             (Self::Epoll(driver), Connection::Epoll(own)) => driver.close(own),
             (Self::Uring(driver), Connection::Uring(own)) => driver.close(own),
-            _ => panic!("{FOREIGN}"),
+            _ => panic!("{WRONG_BACKEND}"),
         }
     }
 

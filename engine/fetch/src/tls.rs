@@ -29,7 +29,7 @@ const PAYLOAD_BYTES_MAX: usize = PLAINTEXT_BYTES_MAX + 2048;
 /// Received bytes while they pass through the TLS and proxy layers of a connection.
 pub(crate) struct Input<'a> {
     /// The I/O driver's receive buffer.
-    pub(crate) lent: &'a mut [u8],
+    pub(crate) borrowed: &'a mut [u8],
     /// A buffer from the pool. If it is not empty, it holds the bytes instead of `lent`.
     pub(crate) owned: Vec<u8>,
     /// Where the bytes are within the buffer that holds them. The space before this range may be
@@ -40,7 +40,7 @@ pub(crate) struct Input<'a> {
 impl Input<'_> {
     pub(crate) fn buffer(&mut self) -> &mut [u8] {
         match self.owned.is_empty() {
-            true => self.lent,
+            true => self.borrowed,
             false => &mut self.owned,
         }
     }
@@ -116,7 +116,7 @@ impl Tls {
             }
             let joined = std::mem::take(&mut self.partial);
             input.range = 0..joined.len();
-            pool.give_buffer(std::mem::replace(&mut input.owned, joined));
+            pool.return_buffer(std::mem::replace(&mut input.owned, joined));
         }
         let Range { mut start, end } = input.range;
         let buffer = input.buffer();

@@ -1,4 +1,4 @@
-//! Asks a proxy for a tunnel to a target, by CONNECT or SOCKS5, and reads its answers.
+//! Asks a proxy for a tunnel to a target, by CONNECT or SOCKS5, and reads its responses.
 //!
 //! Source: RFC 9110 section 9.3.6, RFC 1928, RFC 1929.
 
@@ -26,12 +26,12 @@ pub(crate) enum Tunnel {
 pub(crate) struct Socks {
     proxy: Arc<Proxy>,
     destination: (Box<str>, u16),
-    expected: Answer,
+    expected: ExpectedReply,
     received: Vec<u8>,
 }
 
 #[derive(Clone, Copy)]
-enum Answer {
+enum ExpectedReply {
     Method,
     Login,
     Reply,
@@ -49,7 +49,7 @@ impl Tunnel {
             return Some(Tunnel::Socks(Socks {
                 proxy: proxy.clone(),
                 destination: (host.clone(), *port),
-                expected: Answer::Method,
+                expected: ExpectedReply::Method,
                 received: Vec::new(),
             }));
         }
@@ -87,22 +87,25 @@ impl Socks {
         self.received.extend_from_slice(bytes);
         self.expected = match (self.expected, &self.received[..]) {
             (_, [] | [_]) => return Ok(false),
-            (Answer::Method, [SOCKS5, NO_AUTHENTICATION]) | (Answer::Login, [_, 0]) => {
+            (ExpectedReply::Method, [SOCKS5, NO_AUTHENTICATION])
+            | (ExpectedReply::Login, [_, 0]) => {
                 self.write_request(output)?;
-                Answer::Reply
+                ExpectedReply::Reply
             }
-            (Answer::Method, [SOCKS5, method]) => {
+            (ExpectedReply::Method, [SOCKS5, method]) => {
                 let login = self.proxy.user.as_ref().filter(|_| *method == PASSWORD);
                 let (user, password) = login.ok_or(
                     "it requires another authentication method; check the credentials in proxy_url",
                 )?;
                 output.push(1);
-                write_counted(user.as_bytes(), output)?;
-                write_counted(password.expose().as_bytes(), output)?;
-                Answer::Login
+                write_length_prefixed(user.as_bytes(), output)?;
+                write_length_prefixed(password.expose().as_bytes(), output)?;
+                ExpectedReply::Login
             }
-            (Answer::Login, _) => return Err("it refuses the user and password in proxy_url"),
-            (Answer::Reply, [SOCKS5, 0, rest @ ..]) => {
+            (ExpectedReply::Login, _) => {
+                return Err("it refuses the user and password in proxy_url");
+            }
+            (ExpectedReply::Reply, [SOCKS5, 0, rest @ ..]) => {
                 let address_bytes = match rest {
                     [_, IPV4, ..] => 4,
                     [_, IPV6, ..] => 16,
@@ -112,7 +115,7 @@ impl Socks {
                 };
                 return Ok(rest.len() >= 2 + address_bytes + 2);
             }
-            (Answer::Reply, [SOCKS5, code, ..]) => {
+            (ExpectedReply::Reply, [SOCKS5, code, ..]) => {
                 return Err(match code {
                     2 => "its rules do not allow this target; change them, or use no_proxy",
                     3 | 4 | 6 => "it cannot reach the target",
@@ -136,7 +139,7 @@ impl Socks {
             Ok(IpAddr::V6(ip)) => output.extend([IPV6].into_iter().chain(ip.octets())),
             Err(_) => {
                 output.push(NAME);
-                write_counted(host.as_bytes(), output)?;
+                write_length_prefixed(host.as_bytes(), output)?;
             }
         }
         output.extend(port.to_be_bytes());
@@ -144,7 +147,7 @@ impl Socks {
     }
 }
 
-fn write_counted(bytes: &[u8], output: &mut Vec<u8>) -> Result<(), &'static str> {
+fn write_length_prefixed(bytes: &[u8], output: &mut Vec<u8>) -> Result<(), &'static str> {
     let len = u8::try_from(bytes.len());
     output.push(len.map_err(|_| "host, user and password must each be at most 255 bytes")?);
     output.extend_from_slice(bytes);

@@ -143,7 +143,8 @@ mod tests {
     fn what_was_published_before_a_wake_up_is_seen_after_it() {
         const ROUNDS: u64 = 20_000;
         let waker = LoopWaker::new().unwrap();
-        let (published, seen) = (AtomicU64::new(0), AtomicU64::new(0));
+        let published = AtomicU64::new(0);
+        let seen = AtomicU64::new(0);
         std::thread::scope(|scope| {
             scope.spawn(|| {
                 for round in 1..=ROUNDS {

@@ -46,7 +46,8 @@ impl WholeGunzip {
     /// Inflates `stream` into `content`, whose length must be `claimed_bytes`. Returns whether that
     /// succeeded. On failure `content` holds garbage.
     pub(super) fn inflate(&mut self, stream: &[u8], content: &mut [u8]) -> bool {
-        let (mut read, mut written) = (0, 0);
+        let mut read = 0;
+        let mut written = 0;
         // SAFETY: the decompressor is alive and borrowed exclusively (`&mut self`). The lengths
         // passed match both buffers, and the output counts go to locals that outlive the call.
         let result = unsafe {

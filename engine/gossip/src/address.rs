@@ -9,7 +9,7 @@ use std::net::{IpAddr, Ipv6Addr, SocketAddr, ToSocketAddrs};
 pub(super) fn listen_address(options: &ClusterOptions, api_address: SocketAddr) -> SocketAddr {
     let default = || SocketAddr::new(api_address.ip(), GOSSIP_PORT);
     let mut address = options.listen_address.unwrap_or_else(default);
-    let is_ipv6 = |text: &str| resolve(text, GOSSIP_PORT).is_ok_and(|it| it.is_ipv6());
+    let is_ipv6 = |text: &str| resolve(text, GOSSIP_PORT).is_ok_and(|address| address.is_ipv6());
     if address.ip().is_unspecified() && options.advertise_address.as_deref().is_some_and(is_ipv6) {
         address.set_ip(Ipv6Addr::UNSPECIFIED.into());
     }
@@ -28,7 +28,7 @@ pub(super) fn advertise_address(
         Some(text) => resolve(text, bound.port())?,
         None if !bound.ip().is_unspecified() => bound,
         None => {
-            let ip = of_interfaces(&options.advertise_interfaces, bound, &interfaces()?)?;
+            let ip = best_interface_address(&options.advertise_interfaces, bound, &interfaces()?)?;
             SocketAddr::new(ip, bound.port())
         }
     };
@@ -40,9 +40,9 @@ pub(super) fn advertise_address(
     Ok(address)
 }
 
-/// Like [`advertise_address`], for a node that was not given `--cluster.enabled` and so must start
-/// on any host. After the default interfaces it tries that of the default route, then all, and then
-/// takes loopback.
+/// Like [`advertise_address`], for a node that was not given `--cluster.enabled` and so must be
+/// able to start on any host. If the default interfaces have no address, it tries the interface of
+/// the default route, then all interfaces, and finally falls back to loopback.
 pub(super) fn guess_advertise_address(
     options: &ClusterOptions,
     bound: SocketAddr,
@@ -54,9 +54,10 @@ pub(super) fn guess_advertise_address(
         result => return result,
     }
     let routes = std::fs::read_to_string("/proc/net/route").unwrap_or_default();
-    let there = interfaces().unwrap_or_default();
+    let available = interfaces().unwrap_or_default();
     let mut names = default_route(&routes).into_iter().chain(["all"]);
-    let ip = names.find_map(|name| of_interfaces(&[name.to_owned()], bound, &there).ok());
+    let ip =
+        names.find_map(|name| best_interface_address(&[name.to_owned()], bound, &available).ok());
     let ip = ip.unwrap_or_else(|| {
         tracing::warn!("this host has no address, so nodes on other hosts cannot reach this one");
         IpAddr::from([127, 0, 0, 1])
@@ -77,7 +78,7 @@ fn default_route(routes: &str) -> Option<&str> {
 ///
 /// # Errors
 /// Other hosts can reach the port, and there is neither a key file nor `--cluster.insecure`.
-pub(super) fn check_secrecy(
+pub(super) fn check_encryption(
     options: &ClusterOptions,
     listen: SocketAddr,
     advertise: SocketAddr,
@@ -121,22 +122,22 @@ fn flag(reason: String) -> GossipError {
 
 /// Returns the best address to advertise among those of the named network interfaces. In a tie, the
 /// interface that is named first wins.
-fn of_interfaces(
+fn best_interface_address(
     names: &[String],
     bound: SocketAddr,
     interfaces: &[(String, IpAddr)],
 ) -> Result<IpAddr, GossipError> {
     let is_any = names.iter().any(|name| name == "all");
     let order = |name: &String| names.iter().position(|wanted| wanted == name);
-    let fit = interfaces.iter().filter_map(|(name, ip)| {
+    let candidates = interfaces.iter().filter_map(|(name, ip)| {
         let order = if is_any { 0 } else { order(name)? };
         // A socket bound to an IPv4 address cannot be reached over IPv6.
         (bound.is_ipv6() || ip.is_ipv4()).then_some(())?;
         Some((rank(ip)?, order, *ip))
     });
-    let best = fit.min();
+    let best = candidates.min();
     best.map(|(_, _, ip)| ip).ok_or_else(|| {
-        let there: Vec<String> = interfaces
+        let available: Vec<String> = interfaces
             .iter()
             .map(|(n, ip)| format!("{n} {ip}"))
             .collect();
@@ -144,7 +145,7 @@ fn of_interfaces(
             "not set, and the interfaces {} have no address that other nodes could reach; set \
              this flag or --cluster.advertise-interfaces (`all` for any); addresses found: {}",
             names.join(", "),
-            there.join(", ")
+            available.join(", ")
         ))
     })
 }
@@ -191,7 +192,7 @@ mod tests {
 
     #[test]
     fn the_best_interface_wins() {
-        let there: Vec<(String, IpAddr)> = [
+        let available: Vec<(String, IpAddr)> = [
             ("lo", "127.0.0.1"),
             ("eth1", "169.254.0.1"),
             ("eth1", "fe80::1"),
@@ -202,7 +203,7 @@ mod tests {
         .to_vec();
         let best = |names: &[&str], on: &str| {
             let names: Vec<String> = names.iter().map(|name| (*name).to_owned()).collect();
-            of_interfaces(&names, bound(on), &there).map(|ip| ip.to_string())
+            best_interface_address(&names, bound(on), &available).map(|ip| ip.to_string())
         };
         assert_eq!(best(&["eth1", "eth2"], ANY).unwrap(), "10.0.0.2");
         assert_eq!(best(&["all"], ANY).unwrap(), "10.0.0.2");
@@ -260,14 +261,15 @@ mod tests {
     #[test]
     fn loopback_alone_needs_no_key() {
         let mut options = ClusterOptions::default();
-        let (local, open) = (bound("127.0.0.1:1"), bound("10.0.0.1:1"));
-        assert!(check_secrecy(&options, local, local).is_ok());
+        let local = bound("127.0.0.1:1");
+        let open = bound("10.0.0.1:1");
+        assert!(check_encryption(&options, local, local).is_ok());
         for (listen, advertise) in [(open, open), (bound(ANY), local), (local, open)] {
-            let error = check_secrecy(&options, listen, advertise).unwrap_err();
+            let error = check_encryption(&options, listen, advertise).unwrap_err();
             assert!(error.to_string().contains("--cluster.insecure"));
         }
         options.insecure = true;
-        assert!(check_secrecy(&options, open, open).is_ok());
+        assert!(check_encryption(&options, open, open).is_ok());
     }
 
     #[test]

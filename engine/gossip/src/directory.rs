@@ -19,21 +19,21 @@ pub struct Directory {
 pub struct DirectoryLink {
     /// `None` until this node is listed in the store, or has given up waiting for it.
     pub directory: watch::Receiver<Option<Directory>>,
-    /// The key until then.
-    pub first_key: Key,
+    /// The key to use until the store has provided one.
+    pub initial_key: Key,
     /// Whether the cluster was asked for by the configuration file, and not by
     /// `--cluster.enabled`. Then the node listens on all interfaces, and always has a key.
     pub is_implied: bool,
 }
 
-/// Follows the directory for the gossip loop.
-pub(super) struct Listing {
+/// Watches the store's key and list of nodes for the gossip loop.
+pub(super) struct DirectoryWatcher {
     directory: watch::Receiver<Option<Directory>>,
-    /// The key in use, if it is the store's.
+    /// The key in use, if it comes from the store; `None` if the node uses a key file or no key.
     key: Option<Key>,
 }
 
-impl Listing {
+impl DirectoryWatcher {
     pub(super) fn new(directory: watch::Receiver<Option<Directory>>, key: Option<Key>) -> Self {
         Self { directory, key }
     }
@@ -48,15 +48,19 @@ impl Listing {
         std::future::pending().await
     }
 
-    /// The other nodes; `None` while the store has not answered.
+    /// The addresses of the other nodes; `None` until the store has responded.
     pub(super) fn addresses(&self) -> Option<Vec<SocketAddr>> {
         Some(self.directory.borrow().as_ref()?.addresses.clone())
     }
 
     /// Gives `node` the store's key if that has changed, and returns whether it has.
     pub(super) fn update_key(&mut self, node: &mut Node, cluster_name: &str) -> bool {
-        let stored = self.directory.borrow().as_ref().map(|one| one.key);
-        let Some(key) = stored.filter(|key| self.key.is_some_and(|own| own != *key)) else {
+        let stored = self
+            .directory
+            .borrow()
+            .as_ref()
+            .map(|directory| directory.key);
+        let Some(key) = stored.filter(|key| self.key.is_some_and(|current| current != *key)) else {
             return false;
         };
         self.key = Some(key);

@@ -1,16 +1,16 @@
 //! The gossip thread's event loop: passes datagrams, messages and the time to the protocol's state
 //! machine (`Node`), and sends its output.
 
-use super::directory::Listing;
-use super::founding::Founding;
-use super::incarnation::Incarnation;
-use super::join::{self, Found, JoinAddress};
+use super::bootstrap::Bootstrap;
+use super::directory::DirectoryWatcher;
+use super::incarnation::IncarnationFile;
+use super::join::{self, JoinAddress, ResolvedAddresses};
 use super::mailbox::{FromGossip, GossipStatus, ToGossip};
 use super::options::ClusterOptions;
-use super::shared::{Core, JoinRound, now};
+use super::shared::{GossipState, JoinRound, now};
 use super::sockets::Sockets;
-use super::streams::{self, Shared};
-use super::waiting::Waiting;
+use super::streams::{self, StreamContext};
+use super::waiting::PendingMessages;
 use rand::seq::SliceRandom;
 use ringscrape_cluster::exchange::Purpose;
 use ringscrape_cluster::state::Event;
@@ -27,23 +27,23 @@ use tracing::{debug, info, warn};
 
 /// The most datagrams that are read in one iteration of the loop.
 const DATAGRAMS_PER_TURN: usize = 64;
-/// How long one attempt to contact all join addresses waits for those that do not answer.
+/// How long one attempt to contact all join addresses waits for nodes that do not respond.
 const JOIN_TIMEOUT: Duration = Duration::from_secs(2);
 /// The delay between a newly started node's attempts to join the cluster.
 const JOIN_PAUSE_MS: u64 = 150;
 /// A node without live peers retries its join addresses at least this often.
-const LONELY_REJOIN_MS: u64 = 5_000;
-/// A node says that it waits for the ring's store only after so long.
-const STORE_PATIENCE_MS: u64 = 1_000;
+const REJOIN_WITHOUT_PEERS_MS: u64 = 5_000;
+/// How long a node waits for the store of `lifecycler.ring` before it logs that it is waiting.
+const STORE_WAIT_LOG_MS: u64 = 1_000;
 
 /// The initial state of the gossip thread.
 pub(super) struct Driver {
-    pub(super) core: Core,
+    pub(super) core: GossipState,
     pub(super) options: ClusterOptions,
-    pub(super) incarnation: Incarnation,
-    pub(super) founding: Founding,
-    pub(super) join: Vec<JoinAddress>,
-    pub(super) listing: Option<Listing>,
+    pub(super) incarnation: IncarnationFile,
+    pub(super) bootstrap: Bootstrap,
+    pub(super) join_addresses: Vec<JoinAddress>,
+    pub(super) directory: Option<DirectoryWatcher>,
 }
 
 impl Driver {
@@ -82,7 +82,7 @@ impl Driver {
         let control = self.core.control.clone();
         let (found, joins) = mpsc::channel(1);
         let gossip_loop = GossipLoop {
-            shared: Shared {
+            shared: StreamContext {
                 core: Rc::new(RefCell::new(self.core)),
                 changed: Rc::default(),
                 open: Rc::default(),
@@ -91,18 +91,18 @@ impl Driver {
             tcp,
             options: self.options,
             incarnation: self.incarnation,
-            founding: self.founding,
+            bootstrap: self.bootstrap,
             lookup_errors: Vec::new(),
-            has_said_why: false,
-            join_addresses: self.join.into(),
-            listing: self.listing,
+            has_logged_wait: false,
+            join_addresses: self.join_addresses.into(),
+            directory: self.directory,
             control,
-            waiting: Waiting::default(),
-            rounds: 0,
+            pending_messages: PendingMessages::default(),
+            join_rounds: 0,
             started_ms: clock::monotonic_ms(),
-            has_tried: false,
-            is_about_to_found: false,
-            found,
+            is_first_join_over: false,
+            is_about_to_bootstrap: false,
+            join_events: found,
             next_join_ms: Some(0),
         };
         gossip_loop.run(messages, joins).await
@@ -110,35 +110,35 @@ impl Driver {
 }
 
 /// An event of a join round, which is one attempt to contact all join addresses.
-enum Join {
-    Found(Found),
+enum JoinEvent {
+    Resolved(ResolvedAddresses),
     /// The attempt to join that has this number has timed out.
     TimedOut(u64),
 }
 
 struct GossipLoop {
-    shared: Shared,
+    shared: StreamContext,
     udp: UdpSocket,
     tcp: TcpListener,
     options: ClusterOptions,
-    incarnation: Incarnation,
-    founding: Founding,
+    incarnation: IncarnationFile,
+    bootstrap: Bootstrap,
     /// The errors of the last look-up of the join addresses, which are logged only when new.
     lookup_errors: Vec<String>,
     /// Whether this node has logged why it waits before starting a new cluster.
-    has_said_why: bool,
+    has_logged_wait: bool,
     join_addresses: Rc<[JoinAddress]>,
-    listing: Option<Listing>,
+    directory: Option<DirectoryWatcher>,
     control: mpsc::Sender<FromGossip>,
     /// Messages that did not fit in the control loop's mailbox.
-    waiting: Waiting,
-    rounds: u64,
+    pending_messages: PendingMessages,
+    join_rounds: u64,
     started_ms: u64,
     /// Whether the first attempt to contact all join addresses, including its retries, is over.
-    has_tried: bool,
-    /// Whether the next attempt is the last one before this node founds a cluster.
-    is_about_to_found: bool,
-    found: mpsc::Sender<Join>,
+    is_first_join_over: bool,
+    /// Whether the next attempt is the last one before this node bootstraps a cluster.
+    is_about_to_bootstrap: bool,
+    join_events: mpsc::Sender<JoinEvent>,
     /// When to next try to contact all join addresses, in monotonic ms; `None` if an attempt is
     /// running or none is planned.
     next_join_ms: Option<u64>,
@@ -148,7 +148,7 @@ impl GossipLoop {
     async fn run(
         mut self,
         mut messages: mpsc::Receiver<ToGossip>,
-        mut joins: mpsc::Receiver<Join>,
+        mut joins: mpsc::Receiver<JoinEvent>,
     ) -> Result<(), String> {
         loop {
             // Read datagrams before running timers: if this process was stalled, the queued ones
@@ -163,11 +163,11 @@ impl GossipLoop {
                 _ = self.udp.readable() => {}
                 message = messages.recv() => match message {
                     Some(ToGossip::Stop) => return self.leave(),
-                    Some(message) => self.take(message),
+                    Some(message) => self.handle_message(message),
                     None => return Ok(()),
                 },
                 accepted = self.tcp.accept() => match accepted {
-                    Ok((socket, from)) => streams::answer(&self.shared, socket, from),
+                    Ok((socket, from)) => streams::respond(&self.shared, socket, from),
                     Err(error) => {
                         warn!(%error, "cannot accept a connection on the gossip port");
                         // Probably out of file descriptors; avoid a busy loop.
@@ -175,15 +175,17 @@ impl GossipLoop {
                     }
                 },
                 join = joins.recv() => match join {
-                    Some(Join::Found(found)) => self.join(found),
-                    Some(Join::TimedOut(number)) => self.time_out_round(number),
+                    Some(JoinEvent::Resolved(found)) => self.start_join_round(found),
+                    Some(JoinEvent::TimedOut(number)) => self.time_out_round(number),
                     None => {}
                 },
                 () = self.shared.changed.notified() => {}
-                () = Listing::changed(&mut self.listing) => self.follow_listing(),
-                permit = control.reserve(), if !self.waiting.is_empty() => match permit {
+                () = DirectoryWatcher::changed(&mut self.directory) => {
+                    self.handle_directory_change()
+                }
+                permit = control.reserve(), if !self.pending_messages.is_empty() => match permit {
                     Ok(permit) => {
-                        if let Some(message) = self.waiting.pop() {
+                        if let Some(message) = self.pending_messages.pop() {
                             permit.send(message);
                         }
                     }
@@ -211,24 +213,27 @@ impl GossipLoop {
             let Ok((len, from)) = self.udp.try_recv_from(&mut bytes) else {
                 break;
             };
-            core.node.receive(from, &bytes[..len], now(), &mut core.out);
+            core.node
+                .receive(from, &bytes[..len], now(), &mut core.outbox);
         }
     }
 
-    fn take(&mut self, message: ToGossip) {
+    fn handle_message(&mut self, message: ToGossip) {
         let core = &mut *self.shared.core.borrow_mut();
-        // Run due timers first, so that the node notices that it was stalled before it answers
+        // Run due timers first, so that the node notices that it was stalled before it responds to
         // anything.
         if core.node.next_due_ms() <= clock::monotonic_ms() {
-            core.node.tick(now(), &mut core.out);
+            core.node.tick(now(), &mut core.outbox);
         }
         match message {
-            ToGossip::DesiredState(desired) => core.node.set_desired(desired, now(), &mut core.out),
-            ToGossip::ForgetAfter(after_ms) => core.node.set_forget_after_ms(after_ms),
-            ToGossip::Forget(name, answer) => {
-                let _ = answer.send(core.node.forget(&name, now(), &mut core.out));
+            ToGossip::DesiredState(desired) => {
+                core.node.set_desired(desired, now(), &mut core.outbox)
             }
-            ToGossip::Status(answer) => {
+            ToGossip::ForgetAfter(after_ms) => core.node.set_forget_after_ms(after_ms),
+            ToGossip::Forget(name, reply) => {
+                let _ = reply.send(core.node.forget(&name, now(), &mut core.outbox));
+            }
+            ToGossip::Status(reply) => {
                 let now = now();
                 core.streams.open = self.shared.open.borrow().count();
                 let status = GossipStatus {
@@ -237,11 +242,11 @@ impl GossipLoop {
                     streams: core.streams,
                     now_ms: now.unix_ms,
                 };
-                let _ = answer.send(status);
+                let _ = reply.send(status);
             }
             ToGossip::ShardPaused(shard) => {
                 if !core.node.is_standing_still() {
-                    self.waiting.push(FromGossip::ResumeShard(shard));
+                    self.pending_messages.push(FromGossip::ResumeShard(shard));
                 }
             }
             ToGossip::HandOver { to, bytes, done } => {
@@ -282,34 +287,38 @@ impl GossipLoop {
             .is_some_and(|due_ms| due_ms <= monotonic_ms)
         {
             self.next_join_ms = None;
-            let (found, addresses) = (self.found.clone(), self.join_addresses.clone());
+            let found = self.join_events.clone();
+            let addresses = self.join_addresses.clone();
             task::spawn_local(async move {
                 let looked_up = join::look_up(&addresses).await;
                 // Sending fails only if the loop has ended.
-                let _ = found.send(Join::Found(looked_up)).await;
+                let _ = found.send(JoinEvent::Resolved(looked_up)).await;
             });
         }
         let shared = self.shared.clone();
         let core = &mut *shared.core.borrow_mut();
         if core.node.next_due_ms() <= monotonic_ms {
-            core.node.tick(now(), &mut core.out);
+            core.node.tick(now(), &mut core.outbox);
         }
-        for (to, bytes) in core.out.datagrams.drain(..) {
+        for (to, bytes) in core.outbox.datagrams.drain(..) {
             if self.udp.try_send_to(&bytes, to).is_err() {
                 core.streams.datagrams_unsent += 1;
             }
         }
         let peers = core.node.alive_count();
-        shared.open.borrow_mut().allow_for(peers);
-        let exchanges = std::mem::take(&mut core.out.exchanges);
+        shared.open.borrow_mut().raise_limit(peers);
+        let exchanges = std::mem::take(&mut core.outbox.exchanges);
         for (name, address) in exchanges {
             streams::exchange(&self.shared, name, address);
         }
         let timeline = core.node.timeline().clone();
         let events = core.node.take_events();
-        let round_over = core.join.as_ref().is_some_and(|round| round.left == 0);
+        let round_over = core
+            .join_round
+            .as_ref()
+            .is_some_and(|round| round.pending_count == 0);
         for event in events {
-            self.take_event(event, &timeline)?;
+            self.handle_event(event, &timeline)?;
         }
         if round_over {
             self.end_round(core)?;
@@ -318,13 +327,13 @@ impl GossipLoop {
         // while peers are merely unreachable.
         let has_peers = peers > 0;
         if has_peers || timeline.view_at(clock::now_ms()).members().len() == 1 {
-            self.founding.set_has_peers(has_peers);
+            self.bootstrap.set_has_peers(has_peers);
         }
         Ok(())
     }
 
     /// Queues an event for the control loop. Fails if the cluster refuses this node.
-    fn take_event(&mut self, event: Event, timeline: &Arc<Timeline>) -> Result<(), String> {
+    fn handle_event(&mut self, event: Event, timeline: &Arc<Timeline>) -> Result<(), String> {
         let message = match event {
             Event::TimelineChanged => FromGossip::Timeline(timeline.clone()),
             Event::Refused(refusal) => return Err(refusal.to_string()),
@@ -337,23 +346,26 @@ impl GossipLoop {
                 FromGossip::Event(event)
             }
         };
-        self.waiting.push(message);
+        self.pending_messages.push(message);
         Ok(())
     }
 
-    /// Contacts the listed nodes at once if this node is alone or has a new key.
-    fn follow_listing(&mut self) {
+    /// Handles a change in the store's directory: contacts the listed nodes at once if this node is
+    /// alone or has got a new key.
+    fn handle_directory_change(&mut self) {
         let core = &mut *self.shared.core.borrow_mut();
-        let update = |one: &mut Listing| one.update_key(&mut core.node, &self.options.cluster_name);
-        let has_new_key = self.listing.as_mut().is_some_and(update);
+        let update = |listing: &mut DirectoryWatcher| {
+            listing.update_key(&mut core.node, &self.options.cluster_name)
+        };
+        let has_new_key = self.directory.as_mut().is_some_and(update);
         if (has_new_key || core.node.alive_count() == 0) && self.next_join_ms.is_some() {
             self.next_join_ms = Some(0);
         }
     }
 
     /// Starts an attempt to join the cluster, by contacting the resolved join addresses.
-    fn join(&mut self, found: Found) {
-        let Found {
+    fn start_join_round(&mut self, found: ResolvedAddresses) {
+        let ResolvedAddresses {
             mut addresses,
             errors,
         } = found;
@@ -361,77 +373,83 @@ impl GossipLoop {
         let core = &mut *shared.core.borrow_mut();
         for error in errors
             .iter()
-            .filter(|one| !self.lookup_errors.contains(one))
+            .filter(|error| !self.lookup_errors.contains(error))
         {
             warn!(%error, "a join address is not found in DNS");
         }
-        self.founding
+        self.bootstrap
             .set_unresolved(addresses.is_empty() && !errors.is_empty());
         self.lookup_errors = errors;
-        if let Some(listing) = &mut self.listing {
+        if let Some(listing) = &mut self.directory {
             let listed = listing.addresses();
             listing.update_key(&mut core.node, &self.options.cluster_name);
-            self.founding.set_listed(listed.as_ref().map(Vec::len));
+            self.bootstrap
+                .set_listed_peers(listed.as_ref().map(Vec::len));
             addresses.extend(listed.unwrap_or_default());
         }
         addresses.shuffle(&mut core.rng);
         let known = addresses.len();
         match self.options.max_join_peers {
-            _ if std::mem::take(&mut self.is_about_to_found) => {}
-            // Most of the listed nodes may be dead.
-            _ if self.listing.is_some() && core.node.alive_count() == 0 => {}
+            _ if std::mem::take(&mut self.is_about_to_bootstrap) => {}
+            // Try all addresses, because most of the nodes that the store lists may be dead.
+            _ if self.directory.is_some() && core.node.alive_count() == 0 => {}
             0 => {}
             max => addresses.truncate(max),
         }
-        self.rounds += 1;
-        let before = core.out.exchanges.len();
-        core.node.join(&addresses, now(), &mut core.out);
-        let to_join = core.out.exchanges[before..].iter();
+        self.join_rounds += 1;
+        let before = core.outbox.exchanges.len();
+        core.node.join(&addresses, now(), &mut core.outbox);
+        let to_join = core.outbox.exchanges[before..].iter();
         let left = to_join.filter(|(name, _)| name.is_empty()).count();
-        debug!(round = self.rounds, peers = left, "trying to join");
-        core.join = Some(JoinRound {
-            number: self.rounds,
+        debug!(round = self.join_rounds, peers = left, "trying to join");
+        core.join_round = Some(JoinRound {
+            number: self.join_rounds,
             is_partial: addresses.len() < known,
-            left,
-            answered: 0,
+            pending_count: left,
+            response_count: 0,
             refusals: Vec::new(),
         });
-        let (found, number) = (self.found.clone(), self.rounds);
+        let found = self.join_events.clone();
+        let number = self.join_rounds;
         task::spawn_local(async move {
             tokio::time::sleep(JOIN_TIMEOUT).await;
-            let _ = found.send(Join::TimedOut(number)).await;
+            let _ = found.send(JoinEvent::TimedOut(number)).await;
         });
     }
 
     fn time_out_round(&mut self, number: u64) {
         let core = &mut *self.shared.core.borrow_mut();
-        if let Some(round) = core.join.as_mut().filter(|round| round.number == number) {
-            round.left = 0;
+        if let Some(round) = core
+            .join_round
+            .as_mut()
+            .filter(|round| round.number == number)
+        {
+            round.pending_count = 0;
         }
     }
 
     /// Evaluates a finished attempt to contact all join addresses, and schedules the next one.
-    fn end_round(&mut self, core: &mut Core) -> Result<(), String> {
-        let Some(round) = core.join.take() else {
+    fn end_round(&mut self, core: &mut GossipState) -> Result<(), String> {
+        let Some(round) = core.join_round.take() else {
             return Ok(());
         };
-        let is_first = !std::mem::replace(&mut self.has_tried, true);
+        let is_first = !std::mem::replace(&mut self.is_first_join_over, true);
         // The address of a dead node that is still listed may now belong to another cluster.
-        let is_refused = !round.refusals.is_empty() && self.listing.is_none();
-        let in_vain = round.answered == 0 && !is_refused;
+        let is_refused = !round.refusals.is_empty() && self.directory.is_none();
+        let has_no_response = round.response_count == 0 && !is_refused;
         let waited_ms = clock::monotonic_ms() - self.started_ms;
-        let delay_ms = self.founding.delay_ms();
-        if is_first && in_vain && waited_ms < delay_ms && core.node.alive_count() == 0 {
-            if let Some(reason) = self.founding.reason_to_wait()
-                // A store usually answers a moment after the first attempt.
-                && (self.listing.is_none() || waited_ms >= STORE_PATIENCE_MS)
-                && !std::mem::replace(&mut self.has_said_why, true)
+        let delay_ms = self.bootstrap.delay_ms();
+        if is_first && has_no_response && waited_ms < delay_ms && core.node.alive_count() == 0 {
+            if let Some(reason) = self.bootstrap.reason_to_wait()
+                // The store usually responds a moment after the first attempt, so do not log yet.
+                && (self.directory.is_none() || waited_ms >= STORE_WAIT_LOG_MS)
+                && !std::mem::replace(&mut self.has_logged_wait, true)
             {
                 let limit = Duration::from_millis(delay_ms);
                 info!(
                     reason,
                     ?limit,
-                    "looking for other nodes before founding a cluster"
+                    "looking for other nodes before bootstrapping a cluster"
                 );
             }
             // Retry before starting a second cluster: a TCP connection may have broken, or a peer
@@ -439,36 +457,38 @@ impl GossipLoop {
             self.repeat_first_round();
             return Ok(());
         }
-        // Of many nodes that start together, each meets only a few. Unless it asks the rest too,
-        // every node with the lowest name among those few founds a cluster.
-        if is_first && round.is_partial && core.node.would_found(now()) {
-            self.is_about_to_found = true;
+        // When many nodes start together, each contacts only a few. Try all addresses before
+        // bootstrapping, or every node that has the lowest name among its few would bootstrap a
+        // cluster of its own.
+        if is_first && round.is_partial && core.node.would_bootstrap(now()) {
+            self.is_about_to_bootstrap = true;
             self.repeat_first_round();
             return Ok(());
         }
-        if round.answered == 0 && self.founding.knows_addresses() {
+        if round.response_count == 0 && self.bootstrap.knows_addresses() {
             core.streams.join_rounds_failed += 1;
             if let Some(refusal) = round.refusals.first() {
                 if is_first && is_refused {
-                    // Exit instead of founding a second cluster that would scrape the same targets.
+                    // Exit instead of bootstrapping a second cluster that would scrape the same
+                    // targets.
                     return Err(format!("cannot join the cluster: {refusal}"));
                 }
                 warn!(%refusal, "the nodes at the join addresses refuse this node");
-            } else if is_first && self.listing.is_some() {
+            } else if is_first && self.directory.is_some() {
                 warn!(
-                    "no node that the store of `lifecycler.ring` lists answers; if they run, let \
+                    "no node that the store of `lifecycler.ring` lists responds; if they run, let \
                      them reach each other's gossip port (UDP and TCP), or each scrapes all targets"
                 );
             } else if is_first {
-                info!("no join address answers: this may be the first node");
+                info!("no join address responds: this may be the first node");
             }
         }
-        core.node.join_round_over(now(), &mut core.out);
-        let is_lonely = core.node.alive_count() == 0;
+        core.node.join_round_over(now(), &mut core.outbox);
+        let has_no_peers = core.node.alive_count() == 0;
         let interval_ms = match self.options.rejoin_interval_ms {
-            _ if self.join_addresses.is_empty() && self.listing.is_none() => None,
+            _ if self.join_addresses.is_empty() && self.directory.is_none() => None,
             0 => None,
-            interval_ms if is_lonely => Some(interval_ms.min(LONELY_REJOIN_MS)),
+            interval_ms if has_no_peers => Some(interval_ms.min(REJOIN_WITHOUT_PEERS_MS)),
             interval_ms => Some(interval_ms),
         };
         self.next_join_ms = interval_ms.map(|ms| clock::monotonic_ms().saturating_add(ms));
@@ -477,15 +497,15 @@ impl GossipLoop {
     }
 
     fn repeat_first_round(&mut self) {
-        self.has_tried = false;
+        self.is_first_join_over = false;
         self.next_join_ms = Some(clock::monotonic_ms() + JOIN_PAUSE_MS);
         self.shared.changed.notify_one();
     }
 
     fn leave(&mut self) -> Result<(), String> {
         let core = &mut *self.shared.core.borrow_mut();
-        core.node.leave(now(), &mut core.out);
-        for (to, bytes) in core.out.datagrams.drain(..) {
+        core.node.leave(now(), &mut core.outbox);
+        for (to, bytes) in core.outbox.datagrams.drain(..) {
             // If this datagram is lost, the peers' failure detectors notice that this node has
             // stopped.
             let _ = self.udp.try_send_to(&bytes, to);

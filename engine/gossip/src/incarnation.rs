@@ -8,13 +8,13 @@ use std::thread::JoinHandle;
 
 /// The file that holds the current incarnation.
 #[derive(Debug, Clone)]
-pub(super) struct Incarnation {
+pub(super) struct IncarnationFile {
     path: PathBuf,
     /// The highest number that was stored; locked during a write.
-    stored: Arc<Mutex<u64>>,
+    highest_stored: Arc<Mutex<u64>>,
 }
 
-impl Incarnation {
+impl IncarnationFile {
     /// Returns a new incarnation number, which is higher than the stored one even if the clock went
     /// back.
     ///
@@ -32,7 +32,7 @@ impl Incarnation {
         let now = u64::try_from(now_ms).unwrap_or_default();
         let this = Self {
             path,
-            stored: Arc::default(),
+            highest_stored: Arc::default(),
         };
         let incarnation = before.saturating_add(1).max(now).max(1);
         match this.write(incarnation) {
@@ -43,12 +43,15 @@ impl Incarnation {
         Ok((this, incarnation))
     }
 
-    /// Stores the incarnation number after it has been increased. A thread of its own does that,
+    /// Stores the incarnation number after it has been increased. The write runs on its own thread,
     /// because a slow disk must not stall gossip. If it fails, the next start relies on the clock.
     pub(super) fn store(&self, incarnation: u64) -> Option<JoinHandle<()>> {
         let this = self.clone();
         let store = move || {
-            let mut stored = this.stored.lock().unwrap_or_else(PoisonError::into_inner);
+            let mut stored = this
+                .highest_stored
+                .lock()
+                .unwrap_or_else(PoisonError::into_inner);
             *stored = incarnation.max(*stored);
             this.write(*stored).unwrap_or_else(warn_unsaved);
         };
@@ -85,13 +88,16 @@ mod tests {
     fn a_node_starts_on_a_full_disk() {
         let folder = tempfile::tempdir().unwrap();
         std::os::unix::fs::symlink("/dev/full", folder.path().join("incarnation.new")).unwrap();
-        assert_eq!(Incarnation::begin(folder.path(), 1_000).unwrap().1, 1_000);
+        assert_eq!(
+            IncarnationFile::begin(folder.path(), 1_000).unwrap().1,
+            1_000
+        );
     }
 
     #[test]
     fn it_only_rises() {
         let folder = tempfile::tempdir().unwrap();
-        let begin = |now_ms| Incarnation::begin(folder.path(), now_ms).unwrap();
+        let begin = |now_ms| IncarnationFile::begin(folder.path(), now_ms).unwrap();
         assert_eq!(begin(1_000).1, 1_000);
         assert_eq!(begin(500).1, 1_001, "a clock that was set back");
         begin(500).0.store(5_000).unwrap().join().unwrap();

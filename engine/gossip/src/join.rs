@@ -55,9 +55,9 @@ impl JoinAddress {
             Some((host, port)) => (host, port.parse().ok().filter(|port| *port != 0)),
             None => (host, Some(port)),
         };
-        let is_fit = |byte: u8| byte.is_ascii_alphanumeric() || b"-._".contains(&byte);
+        let is_host_byte = |byte: u8| byte.is_ascii_alphanumeric() || b"-._".contains(&byte);
         match port {
-            Some(port) if !host.is_empty() && host.bytes().all(is_fit) => {
+            Some(port) if !host.is_empty() && host.bytes().all(is_host_byte) => {
                 Ok(Self::Host(host.to_owned(), port))
             }
             _ => Err(format!(
@@ -70,7 +70,7 @@ impl JoinAddress {
 
 /// The result of resolving all join addresses.
 #[derive(Debug, Default)]
-pub(super) struct Found {
+pub(super) struct ResolvedAddresses {
     /// The addresses, without duplicates.
     pub(super) addresses: Vec<SocketAddr>,
     /// An error message for each join address that could not be resolved.
@@ -78,7 +78,7 @@ pub(super) struct Found {
 }
 
 /// Resolves all join addresses concurrently.
-pub(super) async fn look_up(addresses: &[JoinAddress]) -> Found {
+pub(super) async fn look_up(addresses: &[JoinAddress]) -> ResolvedAddresses {
     let look_ups = addresses.iter().map(|address| async move {
         let found = tokio::time::timeout(LOOKUP_TIMEOUT, look_up_one(address)).await;
         found.unwrap_or_else(|_| Err(format!("{address}: the DNS lookup timed out")))
@@ -92,7 +92,7 @@ pub(super) async fn look_up(addresses: &[JoinAddress]) -> Found {
         }
     }
     let addresses = all.into_iter().collect();
-    Found { addresses, errors }
+    ResolvedAddresses { addresses, errors }
 }
 
 async fn look_up_one(address: &JoinAddress) -> Result<Vec<SocketAddr>, String> {
@@ -105,7 +105,8 @@ async fn look_up_one(address: &JoinAddress) -> Result<Vec<SocketAddr>, String> {
             let hosts = services
                 .iter()
                 .map(|(host, port)| look_up_host(host, *port));
-            let (mut addresses, mut errors) = (Vec::new(), Vec::new());
+            let mut addresses = Vec::new();
+            let mut errors = Vec::new();
             for found in futures_util::future::join_all(hosts).await {
                 match found {
                     Ok(found) => addresses.extend(found),

@@ -11,9 +11,9 @@
 #![forbid(unsafe_code)]
 
 mod address;
+mod bootstrap;
 mod directory;
 mod driver;
-mod founding;
 mod incarnation;
 mod join;
 mod key_file;

@@ -14,7 +14,7 @@ use tokio::sync::{mpsc, oneshot};
 
 /// The capacity of each mailbox, in messages.
 pub const GOSSIP_MESSAGES_MAX: usize = 256;
-/// The most events that may wait for room in the control loop's mailbox.
+/// The most events that may wait for space in the control loop's mailbox.
 pub(crate) const EVENTS_WAITING_MAX: usize = 1_024;
 
 /// What the control loop tells the gossip thread.
@@ -48,7 +48,7 @@ pub enum ToGossip {
         to: Arc<str>,
         /// The encoded request; at most `ANSWER_BYTES_MAX` bytes.
         question: Vec<u8>,
-        /// Receives the node's answer, or the reason why there is none.
+        /// Receives the node's response, or the reason why there is none.
         answer: oneshot::Sender<Result<Vec<u8>, String>>,
     },
     /// Announces that this node stops, and ends the thread.
@@ -76,12 +76,12 @@ pub async fn request<T>(
 pub async fn ask_peer(
     mailbox: mpsc::Sender<ToGossip>,
     to: Arc<str>,
-    question: Vec<u8>,
+    query: Vec<u8>,
 ) -> Result<Vec<u8>, String> {
-    let message = |answer| ToGossip::Ask {
+    let message = |reply| ToGossip::Ask {
         to,
-        question,
-        answer,
+        question: query,
+        answer: reply,
     };
     request(&mailbox, message).await?
 }
@@ -156,6 +156,6 @@ pub struct StreamCounters {
     pub turned_away: u64,
     /// Datagrams that the operating system refused to send.
     pub datagrams_unsent: u64,
-    /// Attempts to join in which no join address answered.
+    /// Attempts to join in which no join address responded.
     pub join_rounds_failed: u64,
 }

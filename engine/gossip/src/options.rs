@@ -27,7 +27,7 @@ pub struct ClusterOptions {
     /// How often the join addresses are resolved and tried again; 0 tries them only at start-up.
     pub rejoin_interval_ms: u64,
     /// How many of the resolved join addresses are tried, chosen at random; 0 tries all. A node
-    /// tries all before it founds a cluster.
+    /// tries all before it bootstraps a cluster.
     pub max_join_peers: usize,
     /// The minimum cluster size before this node starts scraping; 0 for no minimum.
     pub wait_for_size: u32,

@@ -18,15 +18,16 @@ pub(super) fn now() -> Now {
 
 /// The gossip protocol's state machine (`Node`) and other state that the gossip loop shares with
 /// the tasks that serve TCP connections. No task keeps it borrowed while it waits.
-pub(super) struct Core {
+pub(super) struct GossipState {
     pub(super) node: Node,
-    pub(super) out: Outbox,
+    pub(super) outbox: Outbox,
     pub(super) streams: StreamCounters,
     pub(super) rng: StdRng,
     pub(super) control: mpsc::Sender<FromGossip>,
-    pub(super) drop_share: f64,
+    /// The fraction of incoming streams to drop, for fault injection in tests.
+    pub(super) drop_fraction: f64,
     pub(super) store: StoreSlot,
-    pub(super) join: Option<JoinRound>,
+    pub(super) join_round: Option<JoinRound>,
 }
 
 /// The progress of one attempt to contact all join addresses.
@@ -34,7 +35,7 @@ pub(super) struct JoinRound {
     pub(super) number: u64,
     /// Whether `--cluster.max-join-peers` has left out some addresses.
     pub(super) is_partial: bool,
-    pub(super) left: usize,
-    pub(super) answered: usize,
+    pub(super) pending_count: usize,
+    pub(super) response_count: usize,
     pub(super) refusals: Vec<String>,
 }

@@ -27,7 +27,7 @@ impl Sockets {
         loop {
             tries += 1;
             let tcp = std::net::TcpListener::bind(address).map_err(failed)?;
-            // All nodes may connect at once, and the standard library lets only 128 wait.
+            // All nodes may connect at once, and the standard library's listen backlog is only 128.
             listen(&tcp, Backlog::MAXCONN).map_err(|errno| failed(errno.into()))?;
             let real = tcp.local_addr().map_err(failed)?;
             match std::net::UdpSocket::bind(real) {

@@ -74,7 +74,10 @@ impl Member {
             heavy: None,
         };
         // A member that is refused may have ended already. Its reason is among its messages.
-        let sent = (member.thread.mailbox).try_send(ToGossip::DesiredState(desired));
+        let sent = member
+            .thread
+            .mailbox
+            .try_send(ToGossip::DesiredState(desired));
         assert!(!matches!(sent, Err(mpsc::error::TrySendError::Full(_))));
         member
     }
@@ -83,8 +86,8 @@ impl Member {
         self.thread.gossip_address
     }
 
-    /// Handles one message. Refuses a handover whose payload is `no`, and answers each request with
-    /// its own bytes.
+    /// Handles one message. Refuses a handover whose payload is `no`, and responds to each request
+    /// with its own bytes.
     async fn take(&mut self) {
         match self.from.recv().await {
             Some(FromGossip::Timeline(timeline)) => self.timeline = Some(timeline),
@@ -148,8 +151,8 @@ async fn until(what: &str, members: &mut [&mut Member], holds: impl Fn(&[&mut Me
 /// Waits until each of `members`, which must be sorted by name, sees exactly these members as
 /// active.
 async fn converge(members: &mut [&mut Member]) {
-    let names = Vec::from_iter(members.iter().map(|one| one.thread.name.to_string()));
-    let agree = |all: &[&mut Member]| all.iter().all(|one| one.active() == names);
+    let names = Vec::from_iter(members.iter().map(|member| member.thread.name.to_string()));
+    let agree = |all: &[&mut Member]| all.iter().all(|member| member.active() == names);
     until(&format!("{names:?} are active"), members, agree).await;
 }
 
@@ -272,7 +275,7 @@ async fn wrong_keys_and_names_are_refused_with_a_reason() {
 }
 
 #[tokio::test]
-async fn a_handover_and_a_question() {
+async fn a_handover_and_a_request() {
     let mut a = Member::start(options("a", &[]));
     let mut b = Member::start(options("b", &[a.address()]));
     converge(&mut [&mut a, &mut b]).await;
@@ -281,14 +284,14 @@ async fn a_handover_and_a_question() {
         let to = Arc::from("b");
         request(mailbox, |done| ToGossip::HandOver { to, bytes, done })
     };
-    let large = answered(hand_over(vec![7; 20 << 20]), &mut b).await;
+    let large = responded(hand_over(vec![7; 20 << 20]), &mut b).await;
     assert_eq!(large, Ok(Ok(())));
-    let refused = answered(hand_over(b"no".to_vec()), &mut b).await;
+    let refused = responded(hand_over(b"no".to_vec()), &mut b).await;
     assert!(refused.unwrap().unwrap_err().contains("not from a"));
 
     let ask = |to: &str| ask_peer(mailbox.clone(), to.into(), b"who?".to_vec());
-    assert_eq!(answered(ask("b"), &mut b).await.unwrap(), b"who?");
-    let unknown = answered(ask("nobody"), &mut b).await;
+    assert_eq!(responded(ask("b"), &mut b).await.unwrap(), b"who?");
+    let unknown = responded(ask("nobody"), &mut b).await;
     assert!(unknown.unwrap_err().contains("nobody"));
 }
 
@@ -302,7 +305,7 @@ async fn requests_wait_for_a_place_and_keep_no_node_from_joining() {
         let to = names[usize::from(number) % 3].into();
         tokio::spawn(ask_peer(a.thread.mailbox.clone(), to, vec![number]))
     };
-    // The peers do not read their mailboxes yet, so these take all of the 76 places.
+    // The peers do not read their mailboxes yet, so these take all of the 76 permits.
     let deadline = Instant::now() + TIMEOUT;
     let asked = Vec::from_iter((0..90).map(ask));
     while a.status().await.streams.open < 76 {
@@ -330,7 +333,7 @@ async fn requests_wait_for_a_place_and_keep_no_node_from_joining() {
 }
 
 /// Waits for a reply while the member `by` handles its messages.
-async fn answered<T>(reply: impl Future<Output = T>, by: &mut Member) -> T {
+async fn responded<T>(reply: impl Future<Output = T>, by: &mut Member) -> T {
     let mut reply = std::pin::pin!(reply);
     loop {
         tokio::select! {

@@ -1,15 +1,17 @@
 //! Validates the cluster options, binds the sockets, and starts the gossip thread.
 
-use super::address::{advertise_address, check_secrecy, guess_advertise_address, listen_address};
-use super::directory::{DirectoryLink, Listing};
+use super::address::{
+    advertise_address, check_encryption, guess_advertise_address, listen_address,
+};
+use super::bootstrap::Bootstrap;
+use super::directory::{DirectoryLink, DirectoryWatcher};
 use super::driver::Driver;
-use super::founding::Founding;
-use super::incarnation::Incarnation;
+use super::incarnation::IncarnationFile;
 use super::join::JoinAddress;
 use super::key_file;
 use super::mailbox::{FromGossip, GOSSIP_MESSAGES_MAX, StoreSlot, ToGossip};
 use super::options::{ClusterOptions, GossipError};
-use super::shared::{Core, now};
+use super::shared::{GossipState, now};
 use super::sockets::Sockets;
 use rand::rngs::SysRng;
 use rand::{SeedableRng, TryRng};
@@ -53,7 +55,7 @@ pub struct GossipThread {
 
 impl GossipThread {
     /// Binds the sockets and starts the thread. `control`, the channel to the control loop, should
-    /// have room for [`GOSSIP_MESSAGES_MAX`] messages.
+    /// have capacity for [`GOSSIP_MESSAGES_MAX`] messages.
     ///
     /// # Errors
     /// A flag is invalid, a file or socket cannot be used, or the thread cannot be started.
@@ -92,9 +94,9 @@ impl GossipThread {
                 "this node advertises an IPv6 address but listens on IPv4, so peers cannot reach it; set --cluster.listen-address=:PORT"
             );
         }
-        let secrecy = check_secrecy(&options, sockets.address, gossip_address);
+        let secrecy = check_encryption(&options, sockets.address, gossip_address);
         let wants_key = (is_implied || secrecy.is_err()) && !options.insecure;
-        let stored_key = link.as_ref().map(|link| link.first_key);
+        let stored_key = link.as_ref().map(|link| link.initial_key);
         let stored_key = stored_key.filter(|_| wants_key && options.key_file.is_none());
         let secrets = match (&options.key_file, stored_key) {
             (Some(path), _) => key_file::load(path)?,
@@ -106,7 +108,7 @@ impl GossipThread {
             None => host_name()?,
         };
         let join = join_addresses(&options, gossip_address.port())?;
-        let (incarnation, number) = Incarnation::begin(&place.storage_path, clock::now_ms())?;
+        let (incarnation, number) = IncarnationFile::begin(&place.storage_path, clock::now_ms())?;
         let settings = Settings {
             own: Own {
                 name: name.clone(),
@@ -130,23 +132,23 @@ impl GossipThread {
         })?;
         let (mailbox, messages) = mpsc::channel(GOSSIP_MESSAGES_MAX);
         let store = StoreSlot::default();
-        let core = Core {
+        let core = GossipState {
             node,
-            out: Default::default(),
+            outbox: Default::default(),
             streams: Default::default(),
             rng: rand::rngs::StdRng::from_seed(random()?),
             control,
-            drop_share: options.drop_exchanges,
+            drop_fraction: options.drop_exchanges,
             store: store.clone(),
-            join: None,
+            join_round: None,
         };
         let driver = Driver {
             core,
             options,
             incarnation,
-            founding: Founding::open(&place.storage_path, !join.is_empty()),
-            join,
-            listing: link.map(|link| Listing::new(link.directory, stored_key)),
+            bootstrap: Bootstrap::open(&place.storage_path, !join.is_empty()),
+            join_addresses: join,
+            directory: link.map(|link| DirectoryWatcher::new(link.directory, stored_key)),
         };
         let thread = std::thread::Builder::new()
             .name("gossip".to_owned())

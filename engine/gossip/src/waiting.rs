@@ -5,13 +5,13 @@ use super::mailbox::{EVENTS_WAITING_MAX, FromGossip};
 use ringscrape_cluster::state::Event;
 use std::collections::VecDeque;
 
-/// Messages that are waiting for room in the control loop's mailbox.
+/// Messages that are waiting for space in the control loop's mailbox.
 #[derive(Debug, Default)]
-pub(super) struct Waiting {
+pub(super) struct PendingMessages {
     messages: VecDeque<FromGossip>,
 }
 
-impl Waiting {
+impl PendingMessages {
     pub(super) fn push(&mut self, message: FromGossip) {
         if matches!(message, FromGossip::Timeline(_)) {
             // A new `Timeline` (who owns which targets) replaces a queued one, unless that one
@@ -62,7 +62,7 @@ mod tests {
         FromGossip::Timeline(Arc::new(Timeline::new("me".into(), views)))
     }
 
-    fn all(mut waiting: Waiting) -> Vec<String> {
+    fn all(mut waiting: PendingMessages) -> Vec<String> {
         let name = |message| match message {
             FromGossip::Timeline(timeline) => timeline.views()[0].0.to_string(),
             FromGossip::ResumeShard(shard) => format!("shard {shard}"),
@@ -74,7 +74,7 @@ mod tests {
 
     #[test]
     fn the_newest_timeline_replaces_those_before() {
-        let mut waiting = Waiting::default();
+        let mut waiting = PendingMessages::default();
         waiting.push(timeline(1));
         waiting.push(FromGossip::Event(Event::Isolated(true)));
         waiting.push(timeline(2));
@@ -87,7 +87,7 @@ mod tests {
             (FromGossip::Event(Event::GoOn), "GoOn"),
             (FromGossip::ResumeShard(3), "shard 3"),
         ] {
-            let mut waiting = Waiting::default();
+            let mut waiting = PendingMessages::default();
             waiting.push(timeline(1));
             waiting.push(go_on);
             waiting.push(timeline(2));
@@ -98,7 +98,7 @@ mod tests {
 
     #[test]
     fn a_full_queue_drops_the_oldest_event_but_no_resume() {
-        let mut waiting = Waiting::default();
+        let mut waiting = PendingMessages::default();
         waiting.push(FromGossip::Event(Event::GoOn));
         for number in 1..EVENTS_WAITING_MAX as u64 {
             waiting.push(FromGossip::Event(Event::IncarnationRaised(number)));

@@ -19,7 +19,7 @@ pub use monitors::MonitorJobs;
 #[doc(hidden)]
 pub use monitors::read_monitors_once;
 
-use ringscrape_discovery::monitors::{COUNT, PROBLEM};
+use ringscrape_discovery::monitors::{MONITOR_PROBLEM_METRIC, MONITORS_METRIC};
 use ringscrape_discovery::prelude::Kind;
 
 /// The discovery mechanisms that this crate provides, to be registered at start-up.
@@ -31,7 +31,7 @@ pub static KINDS: &[&Kind] = &[
     },
     &Kind {
         schema: monitors::keys::SCHEMA,
-        metrics: &[&COUNT, &PROBLEM],
+        metrics: &[&MONITORS_METRIC, &MONITOR_PROBLEM_METRIC],
         run: |source| Box::pin(monitors::run(source)),
     },
 ];

@@ -4,7 +4,7 @@
 use crate::api::registry;
 use crate::api::store::{Query, Subscription};
 use crate::keys::role_name;
-use crate::objects::join::Related;
+use crate::objects::join::JoinContext;
 use crate::objects::resource::Resource::{self, *};
 use crate::objects::view::View;
 use crate::scope::Scope;
@@ -17,10 +17,10 @@ const PAUSE_PER_OBJECT: Duration = Duration::from_micros(30);
 const PAUSE_MIN: Duration = Duration::from_millis(100);
 const PAUSE_MAX: Duration = Duration::from_secs(5);
 /// A burst of events has ended after this long without one.
-const QUIET: Duration = Duration::from_millis(5);
+const BURST_END_TIME: Duration = Duration::from_millis(5);
 
 /// The discovery state for one configured namespace, or for all namespaces.
-struct Part {
+struct NamespaceState {
     /// The subscriptions to the object caches in use. The first is for the role's own resource,
     /// such as pods for role `pod`.
     subscriptions: Vec<Subscription>,
@@ -33,7 +33,7 @@ struct Part {
 pub(crate) async fn run(source: Source) {
     let Some(role) = Resource::ROLES
         .into_iter()
-        .find(|one| one.name() == role_name(source.text("role")))
+        .find(|resource| resource.name() == role_name(source.text("role")))
     else {
         return;
     };
@@ -44,7 +44,8 @@ pub(crate) async fn run(source: Source) {
     if !role.is_namespaced() {
         namespaces.truncate(1);
     }
-    let (changed, own_node) = (Arc::new(Notify::new()), own_node.as_deref());
+    let changed = Arc::new(Notify::new());
+    let own_node = own_node.as_deref();
     let mut parts = Vec::new();
     for namespace in &namespaces {
         let subscribe = |resource| {
@@ -54,7 +55,7 @@ pub(crate) async fn run(source: Source) {
                 &changed,
             )
         };
-        parts.push(Part {
+        parts.push(NamespaceState {
             subscriptions: resources(role, source.map("attach_metadata"))
                 .map(subscribe)
                 .collect(),
@@ -72,7 +73,7 @@ pub(crate) async fn run(source: Source) {
             && !parts
                 .iter()
                 .flat_map(|part| &part.subscriptions)
-                .any(|one| one.store.lock().is_pending())
+                .any(|subscription| subscription.store.lock().is_pending())
         {
             source.publish(parts.iter().filter_map(|part| part.group.clone()).collect());
             has_changed = false;
@@ -80,7 +81,7 @@ pub(crate) async fn run(source: Source) {
         let objects: usize = parts
             .iter()
             .flat_map(|part| &part.subscriptions)
-            .map(|one| one.store.lock().table.len())
+            .map(|subscription| subscription.store.lock().table.len())
             .sum();
         let counted = if parts.iter().any(|part| part.group.is_some()) {
             objects as u32
@@ -89,9 +90,10 @@ pub(crate) async fn run(source: Source) {
         };
         tokio::time::sleep((PAUSE_PER_OBJECT * counted).clamp(PAUSE_MIN, PAUSE_MAX)).await;
         changed.notified().await;
-        // Wait for the end of a burst of events, or its rest would have to wait for the pause.
+        // Wait for the end of a burst of events. Otherwise its later events would have to wait for
+        // the whole pause.
         let burst = async {
-            while tokio::time::timeout(QUIET, changed.notified())
+            while tokio::time::timeout(BURST_END_TIME, changed.notified())
                 .await
                 .is_ok()
             {}
@@ -125,9 +127,12 @@ fn query(
     let selector = settings
         .list("selectors")
         .iter()
-        .find(|one| role_name(one.text("role")) == resource.name());
-    let [labels, mut fields] =
-        ["label", "field"].map(|key| selector.map_or("", |one| one.text(key)).to_owned());
+        .find(|settings| role_name(settings.text("role")) == resource.name());
+    let [labels, mut fields] = ["label", "field"].map(|key| {
+        selector
+            .map_or("", |settings| settings.text(key))
+            .to_owned()
+    });
     if let (Some(node), Pod | Node) = (own_node, resource) {
         let field = if resource == Pod {
             "spec.nodeName"
@@ -150,22 +155,25 @@ fn query(
     }
 }
 
-impl Part {
+impl NamespaceState {
     /// Updates `group` from the stores. Returns whether it has changed.
     fn update(&mut self, source: &Source, own_node: Option<&str>) -> bool {
         for subscription in &mut self.subscriptions {
             subscription.report(source);
         }
-        let stores = self.subscriptions.iter().map(|one| &one.store);
+        let stores = self
+            .subscriptions
+            .iter()
+            .map(|subscription| &subscription.store);
         let locked: Vec<_> = stores.map(|store| (&store.query, store.lock())).collect();
         if !locked.iter().all(|(_, contents)| contents.is_synced) {
             return false;
         }
         let tables: Vec<_> = locked[1..]
             .iter()
-            .map(|(query, one)| (query.resource, &one.table))
+            .map(|(query, contents)| (query.resource, &contents.table))
             .collect();
-        let related = Related {
+        let related = JoinContext {
             tables: &tables,
             attaches_job: source.map("attach_metadata").flag("job"),
             own_node,

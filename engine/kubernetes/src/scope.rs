@@ -13,7 +13,8 @@ pub(crate) struct Scope {
     pub(crate) own_node: Option<String>,
 }
 
-/// Whether the `namespaces` of an allowed file or a scrape class have `namespace`, or are not set.
+/// Whether an entry of `allowed_files` or a scrape class applies to `namespace`: its `namespaces`
+/// list it, or are not set.
 pub(crate) fn includes_namespace(settings: &Settings, namespace: &str) -> bool {
     let names = settings.texts("namespaces");
     names.is_empty() || names.iter().any(|name| name == namespace)

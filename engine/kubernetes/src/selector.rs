@@ -11,7 +11,7 @@ pub(crate) fn is_label_selector(text: &str) -> bool {
         is_in_set = character == '(' || (is_in_set && character != ')');
         character == ',' && !is_in_set
     });
-    text.trim().is_empty() || requirements.all(|one| is_requirement(one.trim()))
+    text.trim().is_empty() || requirements.all(|requirement| is_requirement(requirement.trim()))
 }
 
 fn is_requirement(text: &str) -> bool {
@@ -22,7 +22,7 @@ fn is_requirement(text: &str) -> bool {
     let after = |operators: &[&str]| {
         operators
             .iter()
-            .find_map(|one| rest.trim().strip_prefix(one))
+            .find_map(|operator| rest.trim().strip_prefix(operator))
             .map(str::trim)
     };
     let is_condition = if let Some(value) = after(&["==", "!=", "="]) {
@@ -51,7 +51,9 @@ pub(crate) fn is_name(text: &str) -> bool {
     let is_edge = |character: char| character.is_ascii_alphanumeric();
     text.starts_with(is_edge)
         && text.ends_with(is_edge)
-        && text.chars().all(|one| is_edge(one) || "-_.".contains(one))
+        && text
+            .chars()
+            .all(|character| is_edge(character) || "-_.".contains(character))
 }
 
 pub(crate) fn is_field_selector(text: &str) -> bool {

@@ -142,8 +142,8 @@ pub struct MemberView {
     pub ring_share: f64,
     /// How many of the targets that this node has discovered are owned by the member.
     pub targets: u64,
-    /// The rate at which the member writes samples to its write-ahead log; `None` if it was not
-    /// asked or did not answer.
+    /// The rate at which the member writes samples to its WAL; `None` if it was not
+    /// asked or did not respond.
     pub samples_per_second: Option<f64>,
     /// The member's next scheduled change, such as joining or leaving.
     pub next_change: Option<NextChange>,

@@ -1,26 +1,35 @@
-//! Writes the `prometheus_sd_*` metrics of service discovery.
+//! Joins the metrics of service discovery, which each kind declares itself, with those of `table`.
 
 use crate::exposition::Exposition;
-use crate::table::{Kind, Metric};
+use crate::table::{self, Kind, Metric};
 use ringscrape_discovery::Status;
-use ringscrape_discovery::metrics::MetricType;
+use ringscrape_discovery::metrics::{self, MetricType};
+
+/// Every metric of the process, with those of the kinds of discovery that are registered.
+pub fn registry() -> impl Iterator<Item = Metric> {
+    let own = table::ALL.iter().map(|metric| Metric { ..**metric });
+    own.chain(ringscrape_discovery::all_metrics().into_iter().map(convert))
+}
+
+fn convert(metric: &metrics::Metric) -> Metric {
+    Metric {
+        name: metric.name,
+        kind: match metric.kind {
+            MetricType::Counter => Kind::Counter,
+            MetricType::Gauge => Kind::Gauge,
+            MetricType::Summary => Kind::Summary,
+            MetricType::Histogram => Kind::Histogram,
+        },
+        labels: &[],
+        help: metric.help,
+    }
+}
 
 impl Exposition {
-    /// Adds the discovery metrics. They are not in the module `table`, since each discovery
-    /// mechanism defines its own.
+    /// Adds the metrics of discovery.
     pub fn discovery(&mut self, status: &Status) {
         for sample in status.samples() {
-            let metric = Metric {
-                name: sample.metric.name,
-                kind: match sample.metric.kind {
-                    MetricType::Counter => Kind::Counter,
-                    MetricType::Gauge => Kind::Gauge,
-                    MetricType::Summary => Kind::Summary,
-                    MetricType::Histogram => Kind::Histogram,
-                },
-                labels: &[],
-                help: sample.metric.help,
-            };
+            let metric = convert(sample.metric);
             let labels: Vec<_> = sample
                 .labels
                 .iter()

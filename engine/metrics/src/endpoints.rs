@@ -1,14 +1,16 @@
 //! Aggregates the shards' remote-write statistics into one set of metrics per endpoint.
 
 use crate::table::*;
-use crate::{EndpointFigures, Exposition, ShardFigures};
-use ringscrape_model::routing::split_backlog;
-use ringscrape_remote_write::internal::{Books, Cause, Dropped, LATENCY_BUCKETS_S, seconds_left};
+use crate::{EndpointStats, Exposition, ShardStats};
+use ringscrape_model::routing::split_backlog_number;
+use ringscrape_remote_write::internal::{
+    Cause, Dropped, LATENCY_BUCKETS_S, SampleAccounts, seconds_left,
+};
 use ringscrape_remote_write::{Compression, LastAnswer, Message};
-use ringscrape_shard::internal::routing::Figures;
+use ringscrape_shard::internal::routing::RoutedQueueStats;
 use std::collections::BTreeMap;
 
-pub use crate::compat::write_endpoints as write;
+pub use crate::compat::{by_identity, write_endpoints as write};
 
 /// The fraction of its backlog that an endpoint should clear each second, as in Prometheus.
 const CATCH_UP_PER_S: f64 = 0.05;
@@ -18,12 +20,19 @@ const SPEED_WINDOW_US: u64 = 5_000_000;
 
 /// One endpoint's statistics, with an entry per shard. Never empty.
 #[derive(Debug, Default)]
-pub struct EndpointParts<'a>(pub Vec<&'a EndpointFigures>);
+pub struct EndpointParts<'a>(pub Vec<&'a EndpointStats>);
 
-/// Groups the shards' statistics by endpoint, keyed by `EndpointFigures::identity`.
-pub fn by_identity(shards: &[ShardFigures]) -> BTreeMap<&str, EndpointParts<'_>> {
+/// Groups the shards' statistics by endpoint, keyed by its identity.
+#[doc(hidden)]
+pub fn by_endpoint(shards: &[ShardStats]) -> BTreeMap<&str, EndpointParts<'_>> {
+    group(shards.iter().flat_map(|shard| &shard.endpoints))
+}
+
+pub(crate) fn group<'a>(
+    parts: impl Iterator<Item = &'a EndpointStats>,
+) -> BTreeMap<&'a str, EndpointParts<'a>> {
     let mut endpoints = BTreeMap::<_, EndpointParts<'_>>::new();
-    for part in shards.iter().flat_map(|shard| &shard.endpoints) {
+    for part in parts {
         endpoints.entry(&*part.identity).or_default().0.push(part);
     }
     endpoints
@@ -31,7 +40,7 @@ pub fn by_identity(shards: &[ShardFigures]) -> BTreeMap<&str, EndpointParts<'_>>
 
 impl EndpointParts<'_> {
     /// Sums the statistic that `value` selects over all shards.
-    pub fn sum(&self, value: &dyn Fn(&EndpointFigures) -> u64) -> u64 {
+    pub fn sum(&self, value: &dyn Fn(&EndpointStats) -> u64) -> u64 {
         self.0.iter().copied().map(value).sum()
     }
 
@@ -52,11 +61,11 @@ impl EndpointParts<'_> {
 
     /// Returns the most recent of the responses that `pick` selects from each shard's statistics
     /// for the endpoint.
-    pub fn latest(&self, pick: fn(&EndpointFigures) -> &Option<LastAnswer>) -> Option<&LastAnswer> {
+    pub fn latest(&self, pick: fn(&EndpointStats) -> &Option<LastAnswer>) -> Option<&LastAnswer> {
         self.0
             .iter()
             .flat_map(|part| pick(part))
-            .max_by_key(|answer| answer.at_ms)
+            .max_by_key(|response| response.at_ms)
     }
 }
 
@@ -89,9 +98,11 @@ impl Speed {
 
 /// Each endpoint's books, and its samples that were resent with proof, summed over the shards.
 #[doc(hidden)]
-pub fn books_by_identity(queues: &[Vec<Figures>]) -> BTreeMap<&str, (Books, u64)> {
-    let mut all = BTreeMap::<_, (Books, u64)>::new();
-    for (name, books, resent) in queues.iter().flatten().map(Figures::books) {
+pub fn books_by_identity(
+    queues: &[Vec<RoutedQueueStats>],
+) -> BTreeMap<&str, (SampleAccounts, u64)> {
+    let mut all = BTreeMap::<_, (SampleAccounts, u64)>::new();
+    for (name, books, resent) in queues.iter().flatten().map(RoutedQueueStats::books) {
         let sum = all.entry(name).or_default();
         sum.0.add(&books);
         sum.1 += resent;
@@ -103,19 +114,20 @@ pub fn books_by_identity(queues: &[Vec<Figures>]) -> BTreeMap<&str, (Books, u64)
 #[doc(hidden)]
 pub fn write_all<'a>(
     out: &mut Exposition,
-    (shards, queues): (&[ShardFigures], &[Vec<Figures>]),
+    (shards, queues): (&[ShardStats], &[Vec<RoutedQueueStats>]),
     dropped: impl Iterator<Item = (&'a str, Dropped)>,
     speeds: &mut Speeds,
 ) {
     let mut sums = BTreeMap::<_, Dropped>::new();
-    dropped.for_each(|(name, own)| sums.entry(name).or_default().add(&own));
-    let (endpoints, books) = (by_identity(shards), books_by_identity(queues));
+    dropped.for_each(|(name, dropped)| sums.entry(name).or_default().add(&dropped));
+    let endpoints = by_endpoint(shards);
+    let books = books_by_identity(queues);
     speeds
         .0
         .retain(|name, _| endpoints.contains_key(name.as_str()));
-    let otlp = BTreeMap::from_iter(queues.iter().flatten().filter_map(Figures::otlp));
+    let otlp = BTreeMap::from_iter(queues.iter().flatten().filter_map(RoutedQueueStats::otlp));
     for (name, parts) in endpoints {
-        let configured = split_backlog(name).0;
+        let configured = split_backlog_number(name).0;
         let labels = [("remote_name", &*configured), ("url", &*parts.0[0].url)];
         totals(out, &labels, &parts);
         let (books, resent) = books.get(name).copied().unwrap_or_default();
@@ -126,7 +138,7 @@ pub fn write_all<'a>(
                 samples as f64,
             );
         }
-        out.sample(&RW_UNACCOUNTED, &labels, books.difference() as f64);
+        out.sample(&RW_UNACCOUNTED, &labels, books.unaccounted() as f64);
         out.sample(&RW_RESENT, &labels, resent as f64);
         let doubtful = parts.sum(&|p| p.stats.samples_resent) - resent;
         out.sample(&RW_DOUBTFUL, &labels, doubtful as f64);
@@ -156,7 +168,7 @@ pub fn write_all<'a>(
 }
 
 fn totals(out: &mut Exposition, labels: &[(&str, &str)], parts: &EndpointParts<'_>) {
-    let mut sum = |metric, value: fn(&EndpointFigures) -> u64| {
+    let mut sum = |metric, value: fn(&EndpointStats) -> u64| {
         out.sample(metric, labels, parts.sum(&value) as f64);
     };
     sum(&RW_SAMPLES, |p| p.stats.samples_sent);
@@ -172,7 +184,7 @@ fn totals(out: &mut Exposition, labels: &[(&str, &str)], parts: &EndpointParts<'
     sum(&RW_IN_FLIGHT, |p| p.stats.requests_in_flight.into());
     sum(&RW_LEFT_BYTES, |p| p.left.bytes);
     sum(&RW_LEFT_SAMPLES, |p| p.left.samples);
-    let mut max = |metric, value: fn(&EndpointFigures) -> f64| {
+    let mut max = |metric, value: fn(&EndpointStats) -> f64| {
         let values = parts.0.iter().copied().map(value);
         out.sample(metric, labels, values.fold(0.0, f64::max));
     };
@@ -201,8 +213,8 @@ fn totals(out: &mut Exposition, labels: &[(&str, &str)], parts: &EndpointParts<'
     ] {
         out.sample(metric, labels, 0.0);
     }
-    if let Some(answer) = parts.latest(|p| &p.answer) {
-        out.sample(&RW_ANSWER, labels, answer.status.into());
+    if let Some(response) = parts.latest(|p| &p.answer) {
+        out.sample(&RW_ANSWER, labels, response.status.into());
     }
     let buckets = 0..=LATENCY_BUCKETS_S.len();
     let counts = Vec::from_iter(buckets.map(|index| parts.sum(&|p| p.stats.latency.counts[index])));
@@ -217,14 +229,13 @@ fn breakdowns(
     parts: &EndpointParts<'_>,
     otlp: Option<&[&str; 2]>,
 ) {
-    let mut sum =
-        |metric: &'static Metric, label: &str, value: &dyn Fn(&EndpointFigures) -> u64| {
-            out.sample(
-                metric,
-                &[name, url, (metric.labels[2], label)],
-                parts.sum(value) as f64,
-            );
-        };
+    let mut sum = |metric: &'static Metric, label: &str, value: &dyn Fn(&EndpointStats) -> u64| {
+        out.sample(
+            metric,
+            &[name, url, (metric.labels[2], label)],
+            parts.sum(value) as f64,
+        );
+    };
     for (class, result) in (0..).zip(["network", "1xx", "2xx", "3xx", "4xx", "5xx"]) {
         sum(&RW_REQUESTS, result, &|p| p.stats.requests[class]);
     }
@@ -246,7 +257,7 @@ fn breakdowns(
 
 /// The newest timestamp queued for the endpoint. With nothing pending it is the newest one sent, so
 /// that samples dropped by write relabelling do not look like lag.
-fn highest_queued_ms(part: &EndpointFigures) -> i64 {
+fn highest_queued_ms(part: &EndpointStats) -> i64 {
     let sent_ms = part.stats.timestamp_ms_highest_sent;
     match part
         .stats
@@ -262,10 +273,10 @@ fn highest_queued_ms(part: &EndpointFigures) -> i64 {
 fn highest_sent_ms(parts: &EndpointParts<'_>) -> i64 {
     let stats = || parts.0.iter().map(|part| &part.stats);
     let sent_ms = stats()
-        .map(|one| one.timestamp_ms_highest_sent)
+        .map(|stats| stats.timestamp_ms_highest_sent)
         .fold(0, i64::max);
     stats()
-        .filter_map(|one| one.timestamp_ms_oldest_pending)
+        .filter_map(|stats| stats.timestamp_ms_oldest_pending)
         .fold(sent_ms, i64::min)
 }
 
@@ -286,7 +297,7 @@ mod tests {
 
     #[test]
     fn the_highest_sent_timestamp_stays_with_the_oldest_pending_sample() {
-        let mut part = EndpointFigures::default();
+        let mut part = EndpointStats::default();
         part.stats.timestamp_ms_highest_sent = 50;
         for (pending_ms, shown_ms) in [(None, 50), (Some(60), 50), (Some(10), 10)] {
             part.stats.timestamp_ms_oldest_pending = pending_ms;
@@ -304,9 +315,11 @@ mod tests {
             (510, 1_002_500, 20, 8.0),
             (1, 1_000, 0, 1.0),
         ] {
-            let mut part = EndpointFigures::default();
-            (part.inflow.samples_per_s, part.lag_ms) = (1_000.0, lag_s * 1_000);
-            (part.stats.latency.sum_us, part.stats.samples_sent) = (busy_s * 1_000_000, sent);
+            let mut part = EndpointStats::default();
+            part.inflow.samples_per_s = 1_000.0;
+            part.lag_ms = lag_s * 1_000;
+            part.stats.latency.sum_us = busy_s * 1_000_000;
+            part.stats.samples_sent = sent;
             assert_eq!(
                 desired_requests(&EndpointParts(vec![&part]), &mut speed),
                 desired

@@ -20,9 +20,13 @@ pub mod shard_sums;
 pub mod table;
 
 pub use compat::shards;
+#[doc(hidden)]
+pub use discovery::registry;
 pub use exposition::Exposition;
 #[doc(hidden)]
 pub use process::resident_bytes;
 pub use process::{ProcessFigures, nofile_limits, raise_nofile_limit};
 pub use ringscrape_shard::figures::{EndpointFigures, ShardFigures};
+#[doc(hidden)]
+pub use ringscrape_shard::internal::stats::{EndpointStats, ShardStats};
 pub use ringscrape_shard::latency::Latency;

@@ -103,7 +103,7 @@ mod tests {
 
     #[test]
     fn reads_this_process() {
-        let figures = ProcessFigures::read();
-        assert!(figures.resident_bytes > 0 && figures.open_fds > 0 && figures.max_fds > 0);
+        let stats = ProcessFigures::read();
+        assert!(stats.resident_bytes > 0 && stats.open_fds > 0 && stats.max_fds > 0);
     }
 }

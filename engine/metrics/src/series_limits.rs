@@ -2,7 +2,7 @@
 
 use crate::Exposition;
 use crate::table::{SAMPLES_DROPPED, SERIES_BUDGET, SERIES_BUDGET_WANTED, SERIES_REFUSED};
-use ringscrape_shard::internal::series_limits::Figures;
+use ringscrape_shard::internal::series_limits::SeriesLimitStats;
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
 
@@ -11,7 +11,7 @@ const NAMED_MAX: usize = 10;
 const OTHER: &str = "(other)";
 
 /// Adds the sums over all shards.
-pub fn write(out: &mut Exposition, shards: &[Figures]) {
+pub fn write(out: &mut Exposition, shards: &[SeriesLimitStats]) {
     let samples: u64 = shards.iter().map(|shard| shard.samples).sum();
     out.sample(
         &SAMPLES_DROPPED,

@@ -112,7 +112,7 @@ metrics! {
     WEB_CONNECTIONS = Gauge "ringscrape_web_connections" []
         "Open connections to the web server. The limit is 128.";
     WEB_EVICTED = Counter "ringscrape_web_connections_evicted_total" []
-        "Connections that were closed to make room for new ones, while they were idle or waited for their client or their turn.";
+        "Connections that were closed to make space for new ones, while they were idle or waited for their client or their turn.";
     PUSH_REQUESTS = Counter "ringscrape_push_requests_total" ["result"]
         "Remote write requests that this node has received, by result: written, or the reason for the refusal.";
     PUSH_SAMPLES = Counter "ringscrape_push_samples_total" ["type"]
@@ -439,7 +439,7 @@ metrics! {
         "1 while this node is worse off than its peers and has given up targets, by cause: receiver, log, targets, crash_loop, discovery.";
     CLUSTER_RELAYED = Counter "ringscrape_cluster_relayed_requests_total" []
         "Remote write requests that this node sent through another node, because it could not reach the receiver.";
-    CLUSTER_LOGS_KEPT = Gauge "ringscrape_cluster_adopted_logs" []
+    CLUSTER_WALS_KEPT = Gauge "ringscrape_cluster_adopted_logs" []
         "WALs of stopped nodes that this node has taken over and not finished sending.";
     CLUSTER_STRANDED = Gauge "ringscrape_cluster_stranded_samples" []
         "Unsent samples on the disks of nodes that are down, as they last reported them. One peer shows each backlog, until the disk returns or the samples count as lost with the cause node_gone.";

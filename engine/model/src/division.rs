@@ -1,84 +1,90 @@
-//! Describes how an entry with `urls` divides its series, in a form that each record can carry.
+//! Describes how a `remote_write` entry with `urls` divides its series among them, in a form that
+//! each WAL record can carry in its *route*, the list of the endpoints that it is for.
 //!
-//! Each URL reads the log at its own pace. If each asked the settings of the moment, a change would
-//! give some series of a backlog to a URL that has already passed them.
+//! Each URL reads the WAL at its own pace. If each used the current settings, a change would assign
+//! some series of a backlog to a URL that has already read past them.
 
 use crate::relabel::{Action, Extension, ExtraAction, RuleConfig};
 use crate::routing::split_member;
-use crate::settings::Endpoint;
+use crate::settings::EndpointConfig;
 use xxhash_rust::xxh3::{Xxh3, xxh3_64};
 
-/// No identity begins with a NUL, so the entry addresses the record to nobody.
-const PREFIX: &str = "\0spread ";
+/// The prefix of a route entry that holds a division. No identity begins with a NUL, so the entry
+/// is never mistaken for an endpoint.
+const ROUTE_ENTRY_PREFIX: &str = "\0spread ";
 
-/// An entry's `spread` at one time.
+/// The `spread` settings of an entry at the time when a record was written.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
-pub struct Division {
+pub struct SeriesDivision {
     /// How many URLs get each series.
     pub copies: u32,
     is_without: bool,
     /// The hashes of the names in `by` or `without`.
     names: Vec<u64>,
-    /// The hash of the external labels and rules that can change the labels that count.
-    labelling: u64,
+    /// A hash of the external labels and rules that can change the labels by which series are
+    /// divided.
+    labelling_hash: u64,
 }
 
-impl Division {
+impl SeriesDivision {
     /// Returns `None` unless the endpoint is one of several URLs.
-    pub fn of(endpoint: &Endpoint) -> Option<Self> {
-        let spread = endpoint.routing().spread.as_ref()?;
+    pub fn of(endpoint: &EndpointConfig) -> Option<Self> {
+        let spread = endpoint.routing.spread.as_ref()?;
         let mut division = Self {
             copies: spread.copies,
             is_without: spread.is_without,
             names: Vec::from_iter(spread.labels.iter().map(|name| xxh3_64(name.as_bytes()))),
-            labelling: 0,
+            labelling_hash: 0,
         };
-        division.labelling = division.labelling_of(endpoint);
+        division.labelling_hash = division.labelling_hash_of(endpoint);
         Some(division)
     }
 
-    /// What a route to this endpoint lists beside its identity.
-    pub fn route_entry(endpoint: &Endpoint) -> Option<Box<str>> {
+    /// The extra entry that a record's route has for this endpoint, besides its identity: the
+    /// encoded division.
+    pub fn route_entry(endpoint: &EndpointConfig) -> Option<Box<str>> {
         let (own, (name, _)) = Self::of(endpoint).zip(split_member(&endpoint.identity))?;
-        let numbers = [own.copies.into(), own.is_without.into(), own.labelling];
+        let numbers = [own.copies.into(), own.is_without.into(), own.labelling_hash];
         let numbers = numbers.iter().chain(&own.names);
         let numbers = Vec::from_iter(numbers.map(|number| format!("{number:x}")));
-        Some(format!("{PREFIX}{name} {}", numbers.join(",")).into())
+        Some(format!("{ROUTE_ENTRY_PREFIX}{name} {}", numbers.join(",")).into())
     }
 
-    /// The division that a route states for the entry `name`. Earlier releases logged none.
+    /// The division that a route records for the entry `name`. Records of earlier releases have
+    /// none.
     pub fn in_route(route: &[Box<str>], name: &str) -> Option<Self> {
-        let mut stated =
-            (route.iter()).filter_map(|one| one.strip_prefix(PREFIX)?.rsplit_once(' '));
+        let mut stated = route
+            .iter()
+            .filter_map(|entry| entry.strip_prefix(ROUTE_ENTRY_PREFIX)?.rsplit_once(' '));
         let (_, numbers) = stated.find(|(of, _)| *of == name)?;
-        let numbers = numbers.split(',').map(|one| u64::from_str_radix(one, 16));
+        let numbers = numbers.split(',').map(|hex| u64::from_str_radix(hex, 16));
         let numbers: Vec<u64> = numbers.collect::<Result<_, _>>().ok()?;
         let (&[copies, is_without, labelling], names) = numbers.split_first_chunk()?;
         Some(Self {
             copies: copies.try_into().ok()?,
             is_without: is_without != 0,
             names: names.to_vec(),
-            labelling,
+            labelling_hash: labelling,
         })
     }
 
     /// Whether the label `name` decides where a series goes. `le` and `quantile` never do, so that
     /// histograms and summaries stay together.
-    pub fn counts(&self, name: &str) -> bool {
+    pub fn is_deciding_label(&self, name: &str) -> bool {
         let is_listed = self.names.contains(&xxh3_64(name.as_bytes()));
         !matches!(name, "le" | "quantile") && is_listed != self.is_without
     }
 
     /// Whether `endpoint` still gives each series the labels by which it was divided.
-    pub fn can_be_repeated_by(&self, endpoint: &Endpoint) -> bool {
-        self.labelling == self.labelling_of(endpoint)
+    pub fn is_reproducible_by(&self, endpoint: &EndpointConfig) -> bool {
+        self.labelling_hash == self.labelling_hash_of(endpoint)
     }
 
-    fn labelling_of(&self, endpoint: &Endpoint) -> u64 {
+    fn labelling_hash_of(&self, endpoint: &EndpointConfig) -> u64 {
         let rules = &endpoint.write_relabel_configs;
         let mut rules = Vec::from_iter(rules.configs().zip(rules.extensions()));
         rules.retain(|(rule, extension)| !is_filter(rule, extension));
-        // A rule can only affect the labels that count through itself or a later one.
+        // Rules after the last one that can change a deciding label do not matter.
         let last = rules.iter().rposition(|(rule, extension)| {
             let sets_any = matches!(
                 rule.action,
@@ -88,7 +94,7 @@ impl Division {
             sets_any
                 || extension.action.is_some()
                 || target.contains(['$', '{'])
-                || self.counts(target)
+                || self.is_deciding_label(target)
         });
         rules.truncate(last.map_or(0, |last| last + 1));
         let mut hash = Xxh3::new();
@@ -97,7 +103,7 @@ impl Division {
             hash.update(&[0xff]);
         };
         for (name, value) in endpoint.external_labels.iter() {
-            if !rules.is_empty() || self.counts(name) {
+            if !rules.is_empty() || self.is_deciding_label(name) {
                 [name, value].into_iter().for_each(&mut add);
             }
         }
@@ -106,11 +112,17 @@ impl Division {
             add(rule.regex.as_deref().unwrap_or("(.*)"));
             add(&rule.modulus.to_string());
             let texts = [&rule.separator, &rule.target_label, &rule.replacement];
-            let labels = (extension.labels.iter()).flat_map(|(name, value)| [name, value]);
+            let labels = extension
+                .labels
+                .iter()
+                .flat_map(|(name, value)| [name, value]);
             let sources = rule.source_labels.iter().flatten();
             let texts = texts.into_iter().chain([&extension.pattern]).chain(labels);
             texts.chain(sources).for_each(|text| add(text));
-            extension.condition.iter().for_each(|one| add(one.as_str()));
+            extension
+                .condition
+                .iter()
+                .for_each(|selector| add(selector.as_str()));
         }
         hash.digest()
     }

@@ -1,7 +1,7 @@
-//! Lets another thread end work that compiles or matches expressions.
+//! Lets another thread interrupt work that compiles or matches regular expressions.
 //!
-//! The work ends by unwinding, without the panic hook. An error in its place would pass for an
-//! invalid expression or a failed match, and a cache could keep that.
+//! The work is ended by unwinding, without the panic hook. Returning an error instead would be
+//! mistaken for an invalid expression or a failed match, and that result could be cached.
 
 use std::cell::RefCell;
 use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
@@ -16,7 +16,7 @@ thread_local! {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum Interrupted {
     /// [`Interrupt::raise`] was called.
-    #[error("nobody waits for the answer any more")]
+    #[error("nobody waits for the response any more")]
     Raised,
     /// One match could take so long that the work would not end when it is told to.
     #[error(
@@ -26,7 +26,7 @@ pub enum Interrupted {
     TooCostly(usize),
 }
 
-/// The means to end one piece of work. Its clones end the same work.
+/// A handle for interrupting one piece of work. Its clones interrupt the same work.
 #[derive(Debug, Clone)]
 pub struct Interrupt {
     is_raised: Arc<AtomicBool>,
@@ -34,8 +34,8 @@ pub struct Interrupt {
 }
 
 impl Interrupt {
-    /// With `limits_expressions`, those that the work compiles must be quick to compile and to
-    /// match once, because neither step can be cut short.
+    /// Creates a handle. With `limits_expressions`, the work may use only expressions that are
+    /// quick to compile and to match once, because neither step can be interrupted.
     pub fn new(limits_expressions: bool) -> Self {
         Self {
             is_raised: Arc::default(),
@@ -48,7 +48,7 @@ impl Interrupt {
         self.is_raised.store(true, Relaxed);
     }
 
-    /// Runs `work` on this thread. What it shares with others must be whole at each [`check`].
+    /// Runs `work` on this thread. Any state that it shares must be consistent at each [`check`].
     ///
     /// # Errors
     /// The work was ended early.
@@ -66,24 +66,25 @@ impl Interrupt {
 
 /// Ends this thread's work if it was told to end. Each compilation and match begins with this.
 pub fn check() {
-    if holds(|own| own.is_raised.load(Relaxed)) {
+    if current_satisfies(|interrupt| interrupt.is_raised.load(Relaxed)) {
         end(Interrupted::Raised);
     }
 }
 
 pub(crate) fn limits_expressions() -> bool {
-    holds(|own| own.limits_expressions)
+    current_satisfies(|interrupt| interrupt.limits_expressions)
 }
 
-/// Does nothing outside of [`Interrupt::run`], or in a program that cannot unwind.
+/// Ends the current work by unwinding. Does nothing outside of [`Interrupt::run`], or in a program
+/// that cannot unwind.
 #[cold]
 pub(crate) fn end(cause: Interrupted) {
-    if cfg!(panic = "unwind") && holds(|_| true) {
+    if cfg!(panic = "unwind") && current_satisfies(|_| true) {
         resume_unwind(Box::new(cause));
     }
 }
 
-fn holds(test: impl FnOnce(&Interrupt) -> bool) -> bool {
+fn current_satisfies(test: impl FnOnce(&Interrupt) -> bool) -> bool {
     CURRENT.with_borrow(|current| current.as_ref().is_some_and(test))
 }
 
@@ -94,7 +95,8 @@ mod tests {
 
     #[test]
     fn compiling_and_matching_end_and_leave_no_limit_behind() {
-        let (interrupt, known) = (Interrupt::new(true), compile("a+", false).unwrap());
+        let interrupt = Interrupt::new(true);
+        let known = compile("a+", false).unwrap();
         assert_eq!(interrupt.clone().run(|| known.is_match("a")), Ok(true));
         interrupt.raise();
         let matched = interrupt.clone().run(|| known.is_match("a"));
@@ -106,7 +108,8 @@ mod tests {
 
     #[test]
     fn only_the_expressions_of_limited_work_are_limited() {
-        let (large, text) = (|| compile("a.{200}", false).unwrap(), "b".repeat(1 << 20));
+        let large = || compile("a.{200}", false).unwrap();
+        let text = "b".repeat(1 << 20);
         let configured = Interrupt::new(false).run(large).unwrap();
         let limited = || Interrupt::new(true);
         assert_eq!(limited().run(|| configured.is_match(&text)), Ok(false));

@@ -5,7 +5,7 @@ use crate::labels::LabelsBuilder;
 /// The settings of a job that Prometheus does not have.
 #[derive(Debug, Clone, PartialEq, Eq, Hash, Default)]
 pub struct JobOptions {
-    /// Those that decide the labels of a series.
+    /// The options that decide the labels of a series.
     pub series: SeriesOptions,
     /// `lenient_targets`: an address may be a URL, and a timeout may exceed the interval.
     pub lenient_targets: bool,
@@ -60,14 +60,17 @@ impl SeriesOptions {
     /// Whether [`SeriesOptions::finish`] removes or renames a label with this name.
     pub fn changes(&self, name: &str) -> bool {
         (self.drop_reserved_labels && is_reserved(name))
-            || self.external_names.iter().any(|one| one == name)
+            || self
+                .external_names
+                .iter()
+                .any(|external_name| external_name == name)
     }
 
     /// Whether [`SeriesOptions::finish`] may move the value of this label to another name.
     pub fn renames(&self, name: &str) -> bool {
         let displacing = name.strip_prefix("exported_");
         let mut names = self.external_names.iter();
-        names.any(|one| one == name || Some(one.as_str()) == displacing)
+        names.any(|other_name| other_name == name || Some(other_name.as_str()) == displacing)
     }
 
     /// Whether [`SeriesOptions::finish`] may change any label.
@@ -75,7 +78,7 @@ impl SeriesOptions {
         self.drop_reserved_labels || !self.external_names.is_empty()
     }
 
-    /// Applies what follows `metric_relabel_configs`. The labels that it
+    /// Applies the label changes that come after `metric_relabel_configs`. The labels that it
     /// [renames](SeriesOptions::renames) must not be placeholders.
     pub fn finish(&self, labels: &mut LabelsBuilder) {
         if self.drop_reserved_labels {

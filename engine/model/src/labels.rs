@@ -181,7 +181,7 @@ impl LabelsBuilder {
 
     fn find(&self, name: &str) -> Result<usize, usize> {
         let order = |(have, _): &(String, Value)| compare(have.as_bytes(), name.as_bytes());
-        // Labels mostly come in order, or after the reserved ones.
+        // Check the end first, because labels are mostly added in sorted order.
         match self.entries.last().map(order) {
             None | Some(Ordering::Less) => Err(self.entries.len()),
             _ => self.entries.binary_search_by(order),
@@ -198,7 +198,8 @@ fn compare(mut a: &[u8], mut b: &[u8]) -> Ordering {
         if x != y {
             return u64::from_be_bytes(*x).cmp(&u64::from_be_bytes(*y));
         }
-        (a, b) = (a_rest, b_rest);
+        a = a_rest;
+        b = b_rest;
     }
     a.iter().cmp(b)
 }
@@ -220,10 +221,11 @@ mod tests {
     use super::*;
 
     proptest::proptest! {
-        #[test]
-        fn names_compare_as_strings_do(common in "_{0,17}", a in "[abé]{0,9}", b in "[abé]{0,9}") {
-            let (a, b) = (common.clone() + &a, common + &b);
-            assert_eq!(compare(a.as_bytes(), b.as_bytes()), a.cmp(&b));
+            #[test]
+            fn names_compare_as_strings_do(common in "_{0,17}", a in "[abé]{0,9}", b in "[abé]{0,9}") {
+                let a = common.clone() + &a;
+    let b = common + &b;
+                assert_eq!(compare(a.as_bytes(), b.as_bytes()), a.cmp(&b));
+            }
         }
-    }
 }

@@ -10,13 +10,13 @@ pub mod http_client;
 pub mod interrupt;
 #[doc(hidden)]
 pub mod job_options;
+#[doc(hidden)]
+pub mod job_settings;
 pub mod labels;
 pub mod names;
 pub mod networks;
 #[doc(hidden)]
 pub mod otlp;
-#[doc(hidden)]
-pub mod own_settings;
 pub mod relabel;
 #[doc(hidden)]
 pub mod routing;

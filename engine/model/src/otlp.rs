@@ -3,7 +3,8 @@
 use crate::labels::Labels;
 use crate::relabel::Rules;
 
-/// The label in which `write_relabel_configs` find the name of a series' histogram or summary.
+/// The label that gives `write_relabel_configs` the name of the histogram or summary to which a
+/// series belongs.
 pub const FAMILY_LABEL: &str = "__family__";
 
 /// Whether a rule has `FAMILY_LABEL` among its sources.
@@ -12,21 +13,21 @@ pub fn reads_family(rules: &Rules) -> bool {
     sources.flatten().any(|name| name == FAMILY_LABEL)
 }
 
-/// The settings with which an endpoint sends what the OpenTelemetry Collector would.
+/// The settings that make an endpoint send the same data as the OpenTelemetry Collector would.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Conversion {
     /// `resource`.
     pub resource: Option<Resource>,
     /// `start_time_metrics`.
     pub start_time_metrics: Vec<String>,
-    /// Set with `translation_strategy`: whether that is the one with suffixes.
+    /// Whether `translation_strategy` is the one that adds suffixes; `None` if that key is not set.
     pub adds_suffixes: Option<bool>,
 }
 
-/// How a resource is made.
+/// How the OTLP resource of a target is built.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Resource {
-    /// The labels that leave the points for it.
+    /// The labels that are moved from the data points to the resource.
     pub labels: Vec<String>,
     /// `attributes` and `attribute_list`.
     pub attributes: Labels,
@@ -45,11 +46,11 @@ pub struct Otlp {
     pub encoding: Encoding,
     /// `queue_config.max_bytes_per_send`: the size of a request before compression.
     pub bytes_per_send_max: usize,
-    /// `round_robin_dns`, for gRPC: whether the addresses of the host share the targets.
+    /// `round_robin_dns`, for gRPC: whether the targets are spread over the addresses of the host.
     pub spreads_targets: bool,
 }
 
-/// What carries a request.
+/// The protocol that carries OTLP requests.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[allow(missing_docs)]
 pub enum Transport {

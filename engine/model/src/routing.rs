@@ -41,7 +41,8 @@ pub struct Spread {
     pub members: Vec<String>,
     /// The names in `by` or `without`.
     pub labels: Vec<String>,
-    /// Whether `labels` are the ones that do not count.
+    /// Whether `labels` are excluded from the choice of URL (`without`), rather than included
+    /// (`by`).
     pub is_without: bool,
     /// How many URLs get each series.
     pub copies: u32,
@@ -77,16 +78,18 @@ pub fn split_member(identity: &str) -> Option<(&str, &str)> {
     identity.rsplit_once(' ').filter(|(_, url)| is_url(url))
 }
 
-/// What an endpoint is called in a log in which `name` has been used for someone else's samples.
-pub fn with_backlog(name: &str, number: u32) -> String {
+/// Appends a backlog number to an endpoint's `name`. A number above 1 is used if the WAL already
+/// has another tenant's or user's samples under that name.
+pub fn with_backlog_number(name: &str, number: u32) -> String {
     match number {
         1 => name.to_owned(),
         _ => format!("{name} [backlog {number}]"),
     }
 }
 
-/// Undoes [`with_backlog`]. The result is the configured identity, which is equal on all nodes.
-pub fn split_backlog(identity: &str) -> (Cow<'_, str>, u32) {
+/// Undoes [`with_backlog_number`]. Returns the configured identity, which is equal on all nodes,
+/// and the number.
+pub fn split_backlog_number(identity: &str) -> (Cow<'_, str>, u32) {
     let parts = identity.split_once(" [backlog ").and_then(|(name, rest)| {
         let (number, url) = rest.split_once(']')?;
         Some(([name, url].concat().into(), number.parse().ok()?))

@@ -4,9 +4,14 @@ use crate::http_client::{HttpClientConfig, without_user};
 use crate::labels::Labels;
 use crate::names::{Escaping, Validation};
 use crate::networks::Networks;
+use crate::otlp::{Conversion, Otlp};
 use crate::relabel::Rules;
+use crate::relabel::shaping::Shaping;
+use crate::routing::Routing;
 use std::ops::RangeInclusive;
 use std::sync::Arc;
+
+pub use crate::compat::Endpoint;
 
 /// The job settings that determine which series a scrape produces. Jobs with equal settings share
 /// one `Arc`.
@@ -144,12 +149,13 @@ pub enum ScrapeProtocol {
 }
 
 /// The settings of one `remote_write` entry.
+#[doc(hidden)]
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Endpoint {
-    /// The key under which the endpoint's log position is saved: `name` if set, else the URL
+pub struct EndpointConfig {
+    /// The key under which the endpoint's WAL position is saved: `name` if set, else the URL
     /// without credentials plus the tenant header (`X-Scope-OrgID`).
     pub identity: String,
-    /// Other identities under which the endpoint may still have a saved log position and log
+    /// Other identities under which the endpoint may still have a saved WAL position and WAL
     /// records: `former_names`, and for a named endpoint the identity it would have without a name.
     pub former_identities: Vec<String>,
     /// `start_at`, default now.
@@ -185,6 +191,16 @@ pub struct Endpoint {
     pub queue: QueueConfig,
     /// The networks that connections may reach. `None` allows all.
     pub networks: Option<Arc<Networks>>,
+    /// Where the samples go and how fast.
+    pub routing: Routing,
+    /// Downsampling and aggregation.
+    pub shaping: Option<Arc<Shaping>>,
+    /// Set if the endpoint takes OTLP instead of remote write.
+    pub otlp: Option<Otlp>,
+    /// What is done to the series after the rules.
+    pub conversion: Conversion,
+    /// The former identities that the user has listed. Only these may be another tenant's.
+    pub former_names: Vec<String>,
 }
 
 /// `start_at`: where an endpoint that has no saved position yet starts reading the write-ahead log.
@@ -247,7 +263,7 @@ pub struct QueueConfig {
     pub disk_usage_bytes_max: u64,
 }
 
-impl Endpoint {
+impl EndpointConfig {
     /// The URL as it may be shown: without user name, password and query.
     pub fn display_url(&self) -> String {
         let Ok(mut url) = self.url.parse().map(without_user) else {

@@ -1,4 +1,5 @@
-//! Makes text from files, labels and responses fit for a message: escapes it and shortens it.
+//! Escapes and shortens text from files, labels and responses, so that it is safe to show in a
+//! message.
 
 use std::borrow::Cow;
 use std::fmt::Write;
@@ -11,12 +12,12 @@ pub fn line(text: &str) -> Cow<'_, str> {
 
 /// Like [`line()`], but keeps line feeds: for text that is laid out in lines already.
 pub fn lines(text: &str) -> Cow<'_, str> {
-    escaped(text, |one| one != '\n' && is_control(one))
+    escaped(text, |character| character != '\n' && is_control(character))
 }
 
 /// Control characters, Unicode's line separators, and the characters that reorder a line.
-fn is_control(one: char) -> bool {
-    one.is_control() || matches!(one, '\u{2028}'..='\u{202e}' | '\u{2066}'..='\u{2069}')
+fn is_control(character: char) -> bool {
+    character.is_control() || matches!(character, '\u{2028}'..='\u{202e}' | '\u{2066}'..='\u{2069}')
 }
 
 fn escaped(text: &str, is_escaped: fn(char) -> bool) -> Cow<'_, str> {
@@ -24,14 +25,14 @@ fn escaped(text: &str, is_escaped: fn(char) -> bool) -> Cow<'_, str> {
         return text.into();
     }
     let mut out = String::with_capacity(text.len() + 16);
-    for one in text.chars() {
-        match one {
-            _ if !is_escaped(one) => out.push(one),
+    for character in text.chars() {
+        match character {
+            _ if !is_escaped(character) => out.push(character),
             '\n' => out.push_str("\\n"),
             '\r' => out.push_str("\\r"),
             '\t' => out.push_str("\\t"),
             // Writing to a `String` cannot fail.
-            _ => drop(write!(out, "\\u{:04x}", u32::from(one))),
+            _ => drop(write!(out, "\\u{:04x}", u32::from(character))),
         }
     }
     out.into()

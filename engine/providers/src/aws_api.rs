@@ -9,8 +9,8 @@ use ringscrape_model::http_client::Auth;
 use std::collections::HashMap;
 use std::sync::{Mutex, OnceLock};
 
-const FORM: &str = "application/x-www-form-urlencoded";
-const JSON: &str = "application/x-amz-json-1.1";
+const FORM_CONTENT_TYPE: &str = "application/x-www-form-urlencoded";
+const JSON_CONTENT_TYPE: &str = "application/x-amz-json-1.1";
 
 pub(crate) const KEYS: &[Key] = &[
     key("region", Type::Text, "").doc("Default: from the environment, profile or instance."),
@@ -55,7 +55,8 @@ pub(crate) struct Service {
 }
 
 pub(crate) async fn run(source: Source, service: &'static Service) {
-    let (mut kept, tags) = (None, Arc::default());
+    let mut kept = None;
+    let tags = Arc::default();
     loop {
         let refresh = async {
             let aws = match kept.take() {
@@ -157,7 +158,7 @@ impl Aws {
     }
 
     /// Runs calls with at most `request_concurrency` at once, and returns their results in order.
-    pub(crate) async fn all(&self, calls: Calls<'_>) -> Result<Vec<Value>> {
+    pub(crate) async fn run_concurrently(&self, calls: Calls<'_>) -> Result<Vec<Value>> {
         let limit = match self.source.count("request_concurrency") {
             // The count is 0 for `aws_sd_configs`, which has no `request_concurrency` key. Use a
             // default.
@@ -176,7 +177,7 @@ impl Aws {
     ) -> Result<()> {
         form["Action"] = action.into();
         form["Version"] = self.version.into();
-        let api = self.api.clone().header("content-type", FORM);
+        let api = self.api.clone().header("content-type", FORM_CONTENT_TYPE);
         let mut pages = Pages::default();
         loop {
             let mut fields = Vec::new();
@@ -186,11 +187,13 @@ impl Aws {
             let mut request = api.post_request("/", fields.join("&"))?;
             // With `Accept: application/json`, query APIs respond in an undocumented JSON format.
             request.headers.remove("accept");
-            let answer = with_action(action, pages.send(&api, request).await)?;
-            let root = xml::parse(&answer.body).map_err(|cause| format!("{action}: {cause}"))?;
+            let response = with_action(action, pages.send(&api, request).await)?;
+            let root = xml::parse(&response.body).map_err(|cause| format!("{action}: {cause}"))?;
             // An HTML page from a proxy must not be mistaken for an empty list.
-            if !String::from_utf8_lossy(&answer.body).contains(&format!("{action}Response")) {
-                return Err(format!("{action}: the answer is not of AWS: check `endpoint`").into());
+            if !String::from_utf8_lossy(&response.body).contains(&format!("{action}Response")) {
+                return Err(
+                    format!("{action}: the response is not of AWS: check `endpoint`").into(),
+                );
             }
             // All services except EC2 wrap their response in a `Result` element.
             let page = root.get(format!("{action}Result")).unwrap_or(&root);
@@ -221,7 +224,7 @@ impl Aws {
         Box::pin(async move {
             let target = format!("{}.{action}", self.version);
             let api = self.api.clone().header("x-amz-target", &target);
-            let api = api.header("content-type", JSON);
+            let api = api.header("content-type", JSON_CONTENT_TYPE);
             with_action(action, post_pages(&api, "/", body, items).await).map(Value::from)
         })
     }
@@ -231,8 +234,8 @@ type Call<'a> = BoxFuture<'a, Result<Value>>;
 pub(crate) type Calls<'a> = Vec<Call<'a>>;
 
 /// Prefixes an error with the action's name, since all actions have the same URL.
-fn with_action<T>(action: &str, answer: Result<T>) -> Result<T> {
-    answer.map_err(|error| Error {
+fn with_action<T>(action: &str, response: Result<T>) -> Result<T> {
+    response.map_err(|error| Error {
         message: format!("{action}: {error}"),
         ..error
     })

@@ -177,8 +177,8 @@ async fn list(source: &Source, api: &Api, cache: &mut Cache) -> Result<Vec<Targe
     let mut targets = Vec::new();
     for (mut target, ids) in machines {
         let mut interfaces = ids.iter().filter_map(|id| cache.get(id));
-        let primary = interfaces.find(|one| one.is_primary);
-        if let Some(primary) = primary.filter(|one| !one.private_ip.is_empty()) {
+        let primary = interfaces.find(|interface| interface.is_primary);
+        if let Some(primary) = primary.filter(|interface| !interface.private_ip.is_empty()) {
             target.address(&primary.private_ip, source.port());
             target.set("machine_private_ip", &primary.private_ip);
             target.set("machine_public_ip", &primary.public_ip);
@@ -240,13 +240,13 @@ async fn fetch_interfaces(
             null_if_gone(send_with_retries(api, request).await)
         }));
     }
-    for (answer, id) in concurrently(REQUESTS_AT_ONCE, calls).await?.iter().zip(ids) {
-        let addresses = answer.at("properties.ipConfigurations.0.properties");
+    for (response, id) in concurrently(REQUESTS_AT_ONCE, calls).await?.iter().zip(ids) {
+        let addresses = response.at("properties.ipConfigurations.0.properties");
         // Vary the number of refreshes for which an interface is cached, so that the interfaces do
         // not all expire in the same refresh.
         let refreshes = 10 + cache.len() as u32 % 4;
         let interface = Interface {
-            is_primary: answer.flag("properties.primary"),
+            is_primary: response.flag("properties.primary"),
             private_ip: addresses.text("privateIPAddress"),
             public_ip: addresses.text("publicIPAddress.properties.ipAddress"),
             fetched: Instant::now(),
@@ -254,7 +254,7 @@ async fn fetch_interfaces(
                 .duration("refresh_interval")
                 .saturating_mul(refreshes),
         };
-        if !answer.is_null() {
+        if !response.is_null() {
             cache.insert((*id).to_owned(), interface);
         }
     }

@@ -79,10 +79,10 @@ pub(crate) async fn send_with_retries(api: &Api, request: Request) -> Result<Ans
 }
 
 /// Turns status 404 into null, for an object that may be deleted after it was listed.
-pub(crate) fn null_if_gone(answer: Result<Answer>) -> Result<Value> {
-    match answer {
+pub(crate) fn null_if_gone(response: Result<Answer>) -> Result<Value> {
+    match response {
         Err(error) if error.status == Some(404) => Ok(Value::Null),
-        answer => answer?.json(),
+        response => response?.json(),
     }
 }
 
@@ -101,10 +101,10 @@ impl Pages {
             let path = request.url.path();
             return Err(format!("{path}: no end after {count} pages and {bytes} bytes").into());
         }
-        let answer = send_with_retries(api, request).await?;
+        let response = send_with_retries(api, request).await?;
         *count += 1;
-        *bytes += answer.body.len();
-        Ok(answer)
+        *bytes += response.body.len();
+        Ok(response)
     }
 }
 
@@ -115,7 +115,8 @@ pub(crate) async fn post_pages(
     mut body: Value,
     items: &str,
 ) -> Result<Vec<Value>> {
-    let (mut all, mut pages) = (Vec::new(), Pages::default());
+    let mut all = Vec::new();
+    let mut pages = Pages::default();
     loop {
         let request = api.post_request(path, body.to_string())?;
         let page = pages.send(api, request).await?.json()?;

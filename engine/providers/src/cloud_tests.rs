@@ -4,7 +4,7 @@
 //!
 //! | Step | Meaning |
 //! | --- | --- |
-//! | `on PATTERN` | Answer with the block; `^NAME: VALUE` is a header or the `status`. |
+//! | `on PATTERN` | Respond with the block; `^NAME: VALUE` is a header or the `status`. |
 //! | `run KIND ENTRY` | Discover. One `target` or `partly` must follow for each target. |
 //! | `target PREFIX` | The next target has exactly the block's labels; `%20` is a space. |
 //! | `partly PREFIX` | The next target has these labels among others. |
@@ -105,7 +105,7 @@ fn a_cache_that_is_not_available_keeps_its_tags() {
     let Some(Case { server, .. }) = Case::isolated(name) else {
         return;
     };
-    let answer = |action: &str, content: &str| {
+    let response = |action: &str, content: &str| {
         let xml = format!("<{action}Response>{content}</{action}Response>");
         server.on(&format!("POST / Action={action}"), Reply::text(xml));
     };
@@ -116,10 +116,10 @@ fn a_cache_that_is_not_available_keeps_its_tags() {
              </Endpoint></member></ServerlessCaches>"
         )
     };
-    answer("DescribeCacheClusters", "<CacheClusters/>");
-    answer("DescribeServerlessCaches", &cache("available"));
+    response("DescribeCacheClusters", "<CacheClusters/>");
+    response("DescribeServerlessCaches", &cache("available"));
     let tags = "<TagList><Tag><Key>k</Key><Value>v</Value></Tag></TagList>";
-    answer("ListTagsForResource", tags);
+    response("ListTagsForResource", tags);
     let entry = "{region: r, access_key: a, secret_key: s, refresh_interval: 50ms}";
     let mut run = server.discover("elasticache", entry);
     assert_eq!(run.targets().len(), 1);
@@ -127,9 +127,9 @@ fn a_cache_that_is_not_available_keeps_its_tags() {
         "POST / Action=ListTagsForResource",
         Reply::text("").status(400),
     );
-    answer("DescribeServerlessCaches", &cache("modifying"));
+    response("DescribeServerlessCaches", &cache("modifying"));
     let has = |target: &Labels, wanted| target.iter().any(|(_, value)| value == wanted);
-    let targets = run.until(&|targets| targets.iter().all(|one| has(one, "modifying")));
+    let targets = run.until(&|targets| targets.iter().all(|labels| has(labels, "modifying")));
     assert!(
         matches!(&targets[..], [target] if has(target, "v")),
         "{targets:?}"
@@ -232,7 +232,8 @@ impl Case {
             "run" => {
                 self.assert_all_compared();
                 self.targets = self.run.insert(self.discover(rest)).targets();
-                (self.entry, self.compared) = (rest.to_owned(), 0);
+                self.entry = rest.to_owned();
+                self.compared = 0;
             }
             "target" | "partly" => self.compare(rest, block, verb == "target"),
             "same" => assert_eq!(self.discover(rest).targets(), self.targets),
@@ -246,7 +247,7 @@ impl Case {
                 let samples = self.run.as_ref().unwrap().discovery.status().samples();
                 let found = samples
                     .iter()
-                    .find(|one| one.metric.name == rest && one.value > 0.0);
+                    .find(|sample| sample.metric.name == rest && sample.value > 0.0);
                 found.map(|_| ()).ok_or(format!("{rest} stays 0"))
             }),
             "check" | "stored" => {

@@ -65,7 +65,7 @@ fn a_failing_page_keeps_the_targets_and_the_state_says_why() {
         ),
         (
             Reply::text("").status(500),
-            "GET http://paged.test/2: the answer is 500",
+            "GET http://paged.test/2: the response is 500",
         ),
         (Reply::text("{}").cut_short(), "body"),
         (Reply::text("<html>"), "is not JSON"),
@@ -95,7 +95,7 @@ fn a_server_that_hangs_is_given_up_on() {
     let server = two_pages();
     server.on("GET /1", Reply::never());
     let mut run = server.discover("paged", "timeout: 50ms");
-    run.error_with("no answer within 50ms");
+    run.error_with("no response within 50ms");
     assert_eq!(run.metric("prometheus_sd_failed_configs"), 1.0);
     assert_eq!((run.current(), run.last), (vec![], None));
 }
@@ -247,7 +247,7 @@ fn the_hash_of_a_job_covers_what_decides_its_targets() {
 }
 
 #[test]
-fn a_stored_refresh_ends_when_its_answers_are_too_large_together() {
+fn a_stored_refresh_ends_when_its_responses_are_too_large_together() {
     let server = Server::start();
     let services = vec![json!({"ServiceName": "a"}); 40];
     server.on("GET /v1/services", json!([{"Services": services}]));
@@ -258,7 +258,8 @@ fn a_stored_refresh_ends_when_its_answers_are_too_large_together() {
 
 #[test]
 fn a_password_in_a_body_follows_no_redirect_to_another_host() {
-    let (server, other) = (Server::start(), Server::start());
+    let server = Server::start();
+    let other = Server::start();
     let elsewhere = other.url().replace("127.0.0.1", "localhost");
     server.on(
         "POST /rpc/api",

@@ -70,15 +70,15 @@ const LABELS: &[(&str, &str)] = &[
 ];
 
 /// The maximum number of blocking queries that all Consul discovery sources together may have open.
-const BLOCKING_MAX: usize = 100;
+const BLOCKING_QUERIES_MAX: usize = 100;
 /// The maximum number of non-blocking requests that one Consul discovery source may have open.
-const POLLING_MAX: usize = 8;
+const POLLING_QUERIES_MAX: usize = 8;
 /// The most services that a stored configuration (one submitted through the API) may watch, since
 /// each needs its own task.
 const STORED_SERVICES_MAX: usize = 5_000;
-const WAIT: &str = "120s";
-/// The request timeout. It covers the wait time of a blocking query ([`WAIT`]) plus the jitter of
-/// up to a sixteenth that Consul adds.
+const BLOCKING_WAIT: &str = "120s";
+/// The request timeout. It covers the wait time of a blocking query ([`BLOCKING_WAIT`]) plus the
+/// jitter of up to a sixteenth that Consul adds.
 const TIMEOUT: Duration = Duration::from_secs(135);
 /// Changes of several services within this time are published together.
 const PUBLISH_PAUSE: Duration = Duration::from_millis(100);
@@ -99,7 +99,8 @@ fn check(entry: &Check<'_>) {
 /// read, because without the token Consul would show fewer services and report no error.
 async fn token(source: &Source) -> String {
     const FILE: &str = "CONSUL_HTTP_TOKEN_FILE";
-    let (mut token, mut backoff) = (source.text("token").to_owned(), Backoff::default());
+    let mut token = source.text("token").to_owned();
+    let mut backoff = Backoff::default();
     if let Some(path) = variable(source, FILE).filter(|_| token.is_empty()) {
         token = loop {
             match source.read_file(FILE, &path).await {
@@ -147,7 +148,7 @@ struct BlockingPermits(Semaphore);
 
 impl Default for BlockingPermits {
     fn default() -> Self {
-        Self(Semaphore::new(BLOCKING_MAX))
+        Self(Semaphore::new(BLOCKING_QUERIES_MAX))
     }
 }
 
@@ -163,8 +164,8 @@ struct Consul {
     source: Source,
     api: Api,
     datacenter: String,
-    blocking: Arc<BlockingPermits>,
-    polling: Semaphore,
+    blocking_permits: Arc<BlockingPermits>,
+    polling_permits: Semaphore,
     services: Mutex<BTreeMap<String, ServiceState>>,
     changed: Notify,
     /// Counts requests that got no usable response, which may mean that the server has restarted.
@@ -187,15 +188,16 @@ async fn run(source: Source) {
     let consul = Arc::new(Consul {
         datacenter: datacenter(&source, &api).await,
         api,
-        blocking: source.shared(),
-        polling: Semaphore::new(POLLING_MAX),
+        blocking_permits: source.shared(),
+        polling_permits: Semaphore::new(POLLING_QUERIES_MAX),
         services: Mutex::default(),
         changed: Notify::new(),
         outages: AtomicU64::new(0),
         source: source.clone(),
     });
     let _publisher = AbortOnDrop(task::spawn(consul.clone().publish()));
-    let (named, mut tasks) = (source.texts("services"), BTreeMap::new());
+    let named = source.texts("services");
+    let mut tasks = BTreeMap::new();
     if !named.is_empty() && !source.has("tags") && !source.has("filter") {
         consul.watch_exactly(&named.iter().map(String::as_str).collect(), &mut tasks);
         return std::future::pending().await;
@@ -209,7 +211,7 @@ async fn run(source: Source) {
         for (name, tags) in catalog.entries("") {
             let tags = tags.texts("");
             let has_tags = source.texts("tags").iter().all(|tag| tags.contains(tag));
-            if has_tags && (named.is_empty() || named.iter().any(|one| one == name)) {
+            if has_tags && (named.is_empty() || named.iter().any(|listed| listed == name)) {
                 wanted.insert(name);
             }
         }
@@ -218,7 +220,8 @@ async fn run(source: Source) {
 }
 
 async fn datacenter(source: &Source, api: &Api) -> String {
-    let (mut name, mut backoff) = (source.text("datacenter").to_owned(), Backoff::default());
+    let mut name = source.text("datacenter").to_owned();
+    let mut backoff = Backoff::default();
     while name.is_empty() {
         let agent = api.get("/v1/agent/self", &[]).await;
         name = agent
@@ -272,7 +275,9 @@ impl Consul {
         let mut has_published = false;
         loop {
             self.changed.notified().await;
-            let (mut groups, mut is_pending, mut has_errors) = (Vec::new(), false, false);
+            let mut groups = Vec::new();
+            let mut is_pending = false;
+            let mut has_errors = false;
             for found in lock(&self.services).values() {
                 match found {
                     ServiceState::Pending => is_pending = true,
@@ -291,13 +296,13 @@ impl Consul {
     async fn watch_service(self: Arc<Self>, name: String) {
         let mut watch = Watch::default();
         loop {
-            let answer = self.next(Some(&name), &mut watch).await;
-            match (answer, lock(&self.services).get_mut(&name)) {
+            let response = self.next(Some(&name), &mut watch).await;
+            match (response, lock(&self.services).get_mut(&name)) {
                 (Some(instances), Some(found)) => {
                     let targets = instances
                         .items("")
                         .iter()
-                        .map(|one| self.target(&name, one));
+                        .map(|item| self.target(&name, item));
                     *found = ServiceState::Group(group(&name, targets.collect()));
                 }
                 (None, Some(found @ ServiceState::Pending)) => *found = ServiceState::OnlyErrors,
@@ -320,9 +325,11 @@ impl Consul {
         if std::mem::replace(&mut watch.outages_seen, outages) != outages {
             watch.index = 0;
         }
-        let (source, began) = (&self.source, Instant::now());
+        let source = &self.source;
+        let began = Instant::now();
         let result = self.ask(service, &mut watch.index).await;
-        let (call, took) = (service.map_or("services", |_| "service"), began.elapsed());
+        let call = service.map_or("services", |_| "service");
+        let took = began.elapsed();
         source.observe(&DURATION, &[("call", call), ("endpoint", "catalog")], took);
         watch.pause = source.duration("refresh_interval").saturating_sub(took);
         match result {
@@ -336,7 +343,8 @@ impl Consul {
                 source.failed(service.unwrap_or_default(), &error);
                 self.outages
                     .fetch_add(error.status.is_none().into(), Relaxed);
-                (watch.index, watch.error) = (0, Some(error));
+                watch.index = 0;
+                watch.error = Some(error);
                 None
             }
         }
@@ -362,22 +370,27 @@ impl Consul {
             "/v1/catalog/services"
         };
         let index_text = index.to_string();
-        let mut permit = self.blocking.0.try_acquire().ok().filter(|_| *index > 0);
+        let mut permit = self
+            .blocking_permits
+            .0
+            .try_acquire()
+            .ok()
+            .filter(|_| *index > 0);
         match permit {
-            Some(_) => query.extend([("index", index_text.as_str()), ("wait", WAIT)]),
-            None => permit = self.polling.acquire().await.ok(),
+            Some(_) => query.extend([("index", index_text.as_str()), ("wait", BLOCKING_WAIT)]),
+            None => permit = self.polling_permits.acquire().await.ok(),
         }
-        let answer = self.api.send(self.api.request(path, &query)?).await?;
+        let response = self.api.send(self.api.request(path, &query)?).await?;
         drop(permit);
-        let current = answer.header("x-consul-index").parse().unwrap_or(0);
+        let current = response.header("x-consul-index").parse().unwrap_or(0);
         if current > 0 && current == *index {
             return Ok(None);
         }
         *index = if current < *index { 0 } else { current };
         Ok(Some(if service.is_some() {
-            answer.list()?.into()
+            response.list()?.into()
         } else {
-            answer.json()?
+            response.json()?
         }))
     }
 

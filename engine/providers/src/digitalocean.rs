@@ -22,7 +22,7 @@ pub(crate) static KIND: Kind = Kind {
     run: |source| source.poll_api(URL, |source, api| Box::pin(list(source, api))),
 };
 
-const DROPLET: &[(&str, &str)] = &[
+const DROPLET_LABELS: &[(&str, &str)] = &[
     ("droplet_id", "id"),
     ("droplet_name", "name"),
     ("image", "image.slug"),
@@ -33,7 +33,7 @@ const DROPLET: &[(&str, &str)] = &[
     ("vpc", "vpc_uuid"),
 ];
 
-const DATABASE: &[(&str, &str)] = &[
+const DATABASE_LABELS: &[(&str, &str)] = &[
     ("db_engine", "engine"),
     ("db_id", "id"),
     ("db_name", "name"),
@@ -58,17 +58,18 @@ async fn list(source: &Source, api: &Api) -> Result<Vec<Target>> {
 }
 
 async fn droplets(source: &Source, api: &Api) -> Result<Vec<Target>> {
-    let next = Next::Page(|answer, _, _| answer.at("links.pages.next").is_string());
+    let next = Next::Page(|response, _, _| response.at("links.pages.next").is_string());
     let mut targets = Vec::new();
     for droplet in &api.pages("/droplets", QUERY, "droplets", next).await? {
-        let (v4, v6) = (droplet.items("networks.v4"), droplet.items("networks.v6"));
+        let v4 = droplet.items("networks.v4");
+        let v6 = droplet.items("networks.v6");
         if v4.is_empty() {
             continue;
         }
         let address = |networks, kind| find(networks, "type", kind).text("ip_address");
         let mut target = Target::new(PREFIX);
         target.address(&address(v4, "public"), source.port());
-        target.copy(droplet, DROPLET);
+        target.copy(droplet, DROPLET_LABELS);
         target.set("private_ipv4", &address(v4, "private"));
         target.set("public_ipv4", &address(v4, "public"));
         target.set("public_ipv6", &address(v6, "public"));
@@ -82,12 +83,14 @@ async fn droplets(source: &Source, api: &Api) -> Result<Vec<Target>> {
 async fn databases(source: &Source, api: &Api) -> Result<Vec<Target>> {
     // The API documents no pages for this list and has no links to them. So read until a page has
     // nothing new, which also ends at once if the page's number is ignored.
-    let (mut clusters, mut seen) = (Vec::new(), HashSet::new());
+    let mut clusters = Vec::new();
+    let mut seen = HashSet::new();
     for page in 1..=PAGES_MAX {
         let page = page.to_string();
-        let answer = api.get("/databases", &[QUERY[0], ("page", &page)]).await?;
-        let (found, known) = (answer.items("databases").iter(), clusters.len());
-        clusters.extend(found.filter(|one| seen.insert(one.text("id"))).cloned());
+        let response = api.get("/databases", &[QUERY[0], ("page", &page)]).await?;
+        let found = response.items("databases").iter();
+        let known = clusters.len();
+        clusters.extend(found.filter(|value| seen.insert(value.text("id"))).cloned());
         if clusters.len() == known {
             break;
         }
@@ -100,7 +103,7 @@ async fn databases(source: &Source, api: &Api) -> Result<Vec<Target>> {
         };
         let mut target = Target::new(PREFIX);
         target.address(&host, source.port());
-        target.copy(cluster, DATABASE);
+        target.copy(cluster, DATABASE_LABELS);
         for tag in cluster.texts("tags") {
             // Prometheus does not sanitise tag names in these labels, so they are used unchanged.
             target.set(&format!("db_tag_{tag}"), "true");

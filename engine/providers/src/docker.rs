@@ -40,7 +40,7 @@ pub(crate) const ENGINE_KEYS: &[Key] = &[
     refresh_interval("1m"),
 ];
 
-const CONTAINER: &[(&str, &str)] = &[
+const CONTAINER_LABELS: &[(&str, &str)] = &[
     ("container_id", "Id"),
     ("container_name", "Names.0"),
     ("container_image", "Image"),
@@ -48,7 +48,7 @@ const CONTAINER: &[(&str, &str)] = &[
     ("container_network_mode", "HostConfig.NetworkMode"),
 ];
 
-const NETWORK: &[(&str, &str)] = &[
+const NETWORK_LABELS: &[(&str, &str)] = &[
     ("network_id", "Id"),
     ("network_name", "Name"),
     ("network_scope", "Scope"),
@@ -58,7 +58,7 @@ const NETWORK: &[(&str, &str)] = &[
 
 /// A container can use another container's network (`container:ID`). At most this many such links
 /// are followed.
-const JOINS_MAX: usize = 16;
+const NETWORK_LINKS_MAX: usize = 16;
 
 pub(crate) fn check_host(entry: &Check<'_>) {
     match entry.text("host").split_once("://") {
@@ -84,7 +84,7 @@ pub(crate) fn connect(source: &Source) -> Api {
 }
 
 /// Lists the objects at `path` that pass `filters`.
-pub(crate) async fn filtered(source: &Source, api: &Api, path: &str) -> Result<Vec<Value>> {
+pub(crate) async fn list_filtered(source: &Source, api: &Api, path: &str) -> Result<Vec<Value>> {
     let mut filters = Value::Null;
     for filter in source.list("filters") {
         for value in filter.texts("values") {
@@ -100,18 +100,18 @@ pub(crate) async fn filtered(source: &Source, api: &Api, path: &str) -> Result<V
 }
 
 pub(crate) fn add_network(target: &mut Target, network: &Value) {
-    target.copy(network, NETWORK);
+    target.copy(network, NETWORK_LABELS);
     target.copy_map("network_label_", network.at("Labels"));
 }
 
 async fn list(source: &Source, api: &Api) -> Result<Vec<Target>> {
-    let containers = filtered(source, api, "/containers/json").await?;
+    let containers = list_filtered(source, api, "/containers/json").await?;
     let by_id = Index::new(containers.clone(), "Id");
     let networks = Index::new(api.list("/networks", &[]).await?, "Id");
     let mut targets = Vec::new();
     for container in containers
         .iter()
-        .filter(|one| !one.items("Names").is_empty())
+        .filter(|container| !container.items("Names").is_empty())
     {
         let mut attachments = attachments(container, &by_id);
         if source.flag("match_first_network") {
@@ -123,7 +123,7 @@ async fn list(source: &Source, api: &Api) -> Result<Vec<Target>> {
                 ip = attachment.text("GlobalIPv6Address");
             }
             let mut common = Target::new("__meta_docker_");
-            common.copy(container, CONTAINER);
+            common.copy(container, CONTAINER_LABELS);
             common.copy_map("container_label_", container.at("Labels"));
             common.set("network_ip", &ip);
             add_network(&mut common, networks.get(&attachment.text("NetworkID")));
@@ -158,7 +158,7 @@ async fn list(source: &Source, api: &Api) -> Result<Vec<Target>> {
 
 /// The networks of a container, or of the container whose network it has joined, sorted by name.
 fn attachments<'a>(mut container: &'a Value, all: &'a Index) -> Vec<(&'a str, &'a Value)> {
-    for _ in 0..JOINS_MAX {
+    for _ in 0..NETWORK_LINKS_MAX {
         let mut own = container.entries("NetworkSettings.Networks");
         own.retain(|(_, attachment)| !attachment.is_null());
         match container

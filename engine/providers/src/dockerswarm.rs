@@ -1,6 +1,6 @@
 //! Docker Swarm discovery: targets for the nodes, services or tasks of a swarm.
 
-use crate::docker::{ENGINE_KEYS, add_network, check_host, connect, filtered};
+use crate::docker::{ENGINE_KEYS, add_network, check_host, connect, list_filtered};
 use crate::index::Index;
 use ringscrape_discovery::prelude::*;
 
@@ -38,9 +38,9 @@ pub(crate) static KIND: Kind = Kind {
 };
 
 const PREFIX: &str = "__meta_dockerswarm_";
-type Paths = &'static [(&'static str, &'static str)];
+type LabelPaths = &'static [(&'static str, &'static str)];
 
-const NODE: Paths = &[
+const NODE_LABELS: LabelPaths = &[
     ("node_id", "ID"),
     ("node_role", "Spec.Role"),
     ("node_availability", "Spec.Availability"),
@@ -53,12 +53,12 @@ const NODE: Paths = &[
     ("node_status", "Status.State"),
     ("node_address", "Status.Addr"),
 ];
-const NODE_DETAILS: Paths = &[
+const NODE_DETAILS: LabelPaths = &[
     ("node_engine_version", "Description.Engine.EngineVersion"),
     ("node_manager_reachability", "ManagerStatus.Reachability"),
     ("node_manager_address", "ManagerStatus.Addr"),
 ];
-const SERVICE_DETAILS: Paths = &[
+const SERVICE_DETAILS: LabelPaths = &[
     (
         "service_task_container_hostname",
         "Spec.TaskTemplate.ContainerSpec.Hostname",
@@ -69,17 +69,17 @@ const SERVICE_DETAILS: Paths = &[
     ),
     ("service_updating_status", "UpdateStatus.State"),
 ];
-const SERVICE_PORT: Paths = &[
+const SERVICE_PORT: LabelPaths = &[
     ("service_endpoint_port_name", "Name"),
     ("service_endpoint_port_publish_mode", "PublishMode"),
 ];
-const TASK: Paths = &[
+const TASK_LABELS: LabelPaths = &[
     ("task_id", "ID"),
     ("task_desired_state", "DesiredState"),
     ("task_state", "Status.State"),
     ("task_container_id", "Status.ContainerStatus.ContainerID"),
 ];
-const TASK_PORT: Paths = &[("task_port_publish_mode", "PublishMode")];
+const TASK_PORT: LabelPaths = &[("task_port_publish_mode", "PublishMode")];
 
 async fn list(source: &Source, api: &Api) -> Result<Vec<Target>> {
     match source.text("role") {
@@ -91,7 +91,7 @@ async fn list(source: &Source, api: &Api) -> Result<Vec<Target>> {
 
 async fn nodes(source: &Source, api: &Api) -> Result<Vec<Target>> {
     let mut targets = Vec::new();
-    for node in &filtered(source, api, "/nodes").await? {
+    for node in &list_filtered(source, api, "/nodes").await? {
         let mut target = Target::new(PREFIX);
         target.address(&node.text("Status.Addr"), source.port());
         add_node(&mut target, node);
@@ -108,7 +108,7 @@ async fn nodes(source: &Source, api: &Api) -> Result<Vec<Target>> {
 }
 
 async fn services(source: &Source, api: &Api) -> Result<Vec<Target>> {
-    let services = filtered(source, api, "/services").await?;
+    let services = list_filtered(source, api, "/services").await?;
     let networks = Index::new(api.list("/networks", &[]).await?, "Id");
     let mut targets = Vec::new();
     for service in &services {
@@ -118,7 +118,7 @@ async fn services(source: &Source, api: &Api) -> Result<Vec<Target>> {
             common.copy(service, SERVICE_DETAILS);
             add_network(&mut common, networks.get(&ip.text("NetworkID")));
             let ports = service.items("Endpoint.Ports");
-            targets.extend(by_port(
+            targets.extend(targets_by_port(
                 &common,
                 &ip.text("Addr"),
                 ports,
@@ -131,7 +131,7 @@ async fn services(source: &Source, api: &Api) -> Result<Vec<Target>> {
 }
 
 async fn tasks(source: &Source, api: &Api) -> Result<Vec<Target>> {
-    let tasks = filtered(source, api, "/tasks").await?;
+    let tasks = list_filtered(source, api, "/tasks").await?;
     let services = Index::new(api.list("/services", &[]).await?, "ID");
     let nodes = Index::new(api.list("/nodes", &[]).await?, "ID");
     let networks = Index::new(api.list("/networks", &[]).await?, "Id");
@@ -139,19 +139,26 @@ async fn tasks(source: &Source, api: &Api) -> Result<Vec<Target>> {
     for task in &tasks {
         let service = services.get(&task.text("ServiceID"));
         let mut common = Target::new(PREFIX);
-        common.copy(task, TASK);
+        common.copy(task, TASK_LABELS);
         common.set("task_slot", &task.number("Slot").to_string());
         common.copy_map("container_label_", task.at("Spec.ContainerSpec.Labels"));
         add_service(&mut common, service);
         add_node(&mut common, nodes.get(&task.text("NodeID")));
         let node = common.get("node_address");
         let ports = task.items("Status.PortStatus.Ports");
-        targets.extend(by_port(&common, node, ports, TASK_PORT, None));
+        targets.extend(targets_by_port(&common, node, ports, TASK_PORT, None));
         for attachment in task.items("NetworksAttachments") {
-            let (mut common, ports) = (common.clone(), service.items("Endpoint.Ports"));
+            let mut common = common.clone();
+            let ports = service.items("Endpoint.Ports");
             add_network(&mut common, networks.get(&attachment.text("Network.ID")));
             for ip in attachment.texts("Addresses") {
-                targets.extend(by_port(&common, &ip, ports, TASK_PORT, Some(source.port())));
+                targets.extend(targets_by_port(
+                    &common,
+                    &ip,
+                    ports,
+                    TASK_PORT,
+                    Some(source.port()),
+                ));
             }
         }
     }
@@ -160,11 +167,11 @@ async fn tasks(source: &Source, api: &Api) -> Result<Vec<Target>> {
 
 /// Returns a target for each TCP port, or else one at the port `fallback`. `address` may be in CIDR
 /// notation.
-fn by_port(
+fn targets_by_port(
     common: &Target,
     address: &str,
     ports: &[Value],
-    labels: Paths,
+    labels: LabelPaths,
     fallback: Option<u64>,
 ) -> Vec<Target> {
     // Skip an empty address: for a service in the host's network, Docker lists a virtual IP entry
@@ -189,7 +196,7 @@ fn by_port(
 }
 
 fn add_node(target: &mut Target, node: &Value) {
-    target.copy(node, NODE);
+    target.copy(node, NODE_LABELS);
     target.copy_map("node_label_", node.at("Spec.Labels"));
 }
 
@@ -210,7 +217,7 @@ fn add_service(target: &mut Target, service: &Value) {
 mod tests {
     use crate::testing::*;
 
-    const NODE: &str = "node_id=m node_role=manager node_availability=active node_hostname=h
+    const NODE_LABELS: &str = "node_id=m node_role=manager node_availability=active node_hostname=h
         node_platform_architecture=arm node_platform_os=linux node_status=ready
         node_address=192.0.2.1 node_label_k=v";
     const SERVICE: &str = "service_id=s service_name=web service_mode=global service_label_k=w
@@ -259,7 +266,7 @@ mod tests {
         };
         let own = "__address__=192.0.2.1:9 node_engine_version=27 node_manager_leader=false
             node_manager_reachability=reachable node_manager_address=m:2377";
-        has(&find("nodes")[0], &[own, NODE]);
+        has(&find("nodes")[0], &[own, NODE_LABELS]);
 
         let services = find("services");
         assert_eq!(addresses(&services), ["10.0.0.2:81", "10.0.0.3:9"]);
@@ -272,6 +279,6 @@ mod tests {
         assert_eq!(addresses(&tasks), ["192.0.2.1:82", "10.0.0.4:81"]);
         let own = "__address__=10.0.0.4:81 task_id=t task_desired_state=running task_state=starting
             task_slot=0 task_container_id=c task_port_publish_mode=ingress container_label_k=x";
-        has(&tasks[1], &[own, NODE, SERVICE]);
+        has(&tasks[1], &[own, NODE_LABELS, SERVICE]);
     }
 }

@@ -102,7 +102,9 @@ fn target(aws: &Aws, reservation: &Value, instance: &Value) -> Option<Target> {
 }
 
 fn copy_interfaces(target: &mut Target, interfaces: &[Value]) {
-    let (mut subnets, mut all, mut primary) = (Vec::new(), Vec::new(), Vec::new());
+    let mut subnets = Vec::new();
+    let mut all = Vec::new();
+    let mut primary = Vec::new();
     for interface in interfaces {
         let Some(subnet) = interface["subnetId"].as_str() else {
             continue;
@@ -122,7 +124,11 @@ fn copy_interfaces(target: &mut Target, interfaces: &[Value]) {
     target.set("subnet_id", &format!(",{},", subnets.join(",")));
     target.join("ipv6_addresses", &all, ",");
     target.join("primary_ipv6_addresses", &primary, ",");
-    if let Some(address) = primary.iter().chain(&all).find(|one| !one.is_empty()) {
+    if let Some(address) = primary
+        .iter()
+        .chain(&all)
+        .find(|candidate| !candidate.is_empty())
+    {
         target.set("default_ipv6_address", address);
     }
 }

@@ -119,7 +119,7 @@ async fn describe(
         }
         calls.push(aws.json(action, body, field));
     }
-    aws.all(calls).await.map(flatten)
+    aws.run_concurrently(calls).await.map(flatten)
 }
 
 /// Describes EC2 objects by id. It uses a filter, because a request with a list of ids fails
@@ -135,7 +135,7 @@ async fn describe_at_ec2(
         add_list(&mut form, "Filter.1.Value", batch);
         calls.push(aws.other_service(&ec2::SERVICE).query(action, form, items));
     }
-    aws.all(calls).await.map(flatten)
+    aws.run_concurrently(calls).await.map(flatten)
 }
 
 async fn related(aws: &Aws, cluster: &str, tasks: &[Value]) -> Result<Related> {

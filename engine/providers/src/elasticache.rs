@@ -25,7 +25,7 @@ pub(crate) static SERVICE: Service = Service {
 
 // The API fields of a serverless cache that become labels. Like the following tables, it is in the
 // format that `copy_fields` takes.
-const SERVERLESS: &str = "
+const SERVERLESS_FIELDS: &str = "
     name=ServerlessCacheName ARN CreateTime DailySnapshotTime Description Endpoint.Address
     Endpoint.Port Engine FullEngineVersion KmsKeyId MajorEngineVersion SnapshotRetentionLimit
     Status UserGroupId endpoint_reader_address=ReaderEndpoint.Address
@@ -36,7 +36,7 @@ const SERVERLESS: &str = "
     cache_usage_limit_ecpu_per_secondmaximum=CacheUsageLimits.ECPUPerSecond.Maximum
     cache_usage_limit_ecpu_per_secondminimum=CacheUsageLimits.ECPUPerSecond.Minimum";
 
-const CLUSTER: &str = "
+const CLUSTER_FIELDS: &str = "
     ARN AtRestEncryptionEnabled AuthTokenEnabled AutoMinorVersionUpgrade CacheClusterCreateTime
     CacheClusterId CacheClusterStatus CacheNodeType CacheSubnetGroupName
     ClientDownloadLandingPage ConfigurationEndpoint.Address ConfigurationEndpoint.Port Engine
@@ -52,19 +52,19 @@ const CLUSTER: &str = "
     notification_topic_arn=NotificationConfiguration.TopicArn
     notification_topic_status=NotificationConfiguration.TopicStatus";
 
-const LOG_DELIVERY: &str = "
+const LOG_DELIVERY_FIELDS: &str = "
     DestinationType LogFormat LogType Message Status
     log_group=DestinationDetails.CloudWatchLogsDetails.LogGroup
     delivery_stream=DestinationDetails.KinesisFirehoseDetails.DeliveryStream";
 
-const NODE: &str = "
+const NODE_FIELDS: &str = "
     availability_zone=CustomerAvailabilityZone create_time=CacheNodeCreateTime id=CacheNodeId
     status=CacheNodeStatus CustomerOutpostArn Endpoint.Address Endpoint.Port ParameterGroupStatus
     SourceCacheNodeId";
 
 /// Lists in the API response whose items become numbered labels. Each row has the list's path, the
 /// pattern of the label names and the fields to copy with `copy_fields`.
-const NUMBERED: &[[&str; 3]] = &[
+const NUMBERED_LISTS: &[[&str; 3]] = &[
     [
         "SecurityGroupIds.SecurityGroupId",
         "*",
@@ -79,7 +79,7 @@ const NUMBERED: &[[&str; 3]] = &[
     [
         "LogDeliveryConfigurations.LogDeliveryConfiguration",
         "log_delivery_configuration_*",
-        LOG_DELIVERY,
+        LOG_DELIVERY_FIELDS,
     ],
 ];
 
@@ -97,12 +97,12 @@ async fn list(aws: &Aws) -> Result<Vec<Target>> {
             "CacheClusters.CacheCluster",
         ),
     ];
-    let mut caches = flatten(aws.all(calls).await?);
+    let mut caches = flatten(aws.run_concurrently(calls).await?);
     caches.retain(|cache| {
         is_selected(cache, aws.source.texts("clusters")) && nodes(cache).iter().any(has_endpoint)
     });
     let calls = caches.iter().map(|cache| Box::pin(tags(aws, cache)) as _);
-    let all_tags = aws.all(calls.collect()).await?;
+    let all_tags = aws.run_concurrently(calls.collect()).await?;
     let arns = caches.iter().map(|cache| cache.text("ARN"));
     *lock(&aws.tags) = arns.zip(all_tags.iter().cloned()).collect();
     let mut targets = Vec::new();
@@ -115,7 +115,7 @@ async fn list(aws: &Aws) -> Result<Vec<Target>> {
             let mut target = common.clone();
             target.address(&node.text("Endpoint.Address"), node.number("Endpoint.Port"));
             if !is_serverless(cache) {
-                copy_fields(&mut target, "cache_cluster_node_*", node, NODE);
+                copy_fields(&mut target, "cache_cluster_node_*", node, NODE_FIELDS);
             }
             targets.push(target);
         }
@@ -123,9 +123,9 @@ async fn list(aws: &Aws) -> Result<Vec<Target>> {
     Ok(targets)
 }
 
-/// A cache's tags. One that is not available, as during a snapshot, does not tell them: it keeps
-/// those that it had. If there are none, the result is null, and the cache is left out rather than
-/// scraped with other labels.
+/// Fetches a cache's tags. The API does not return them while the cache is unavailable, as during a
+/// snapshot, so the previous tags are kept. If there are none, the result is null, and the cache is
+/// left out rather than scraped with different labels.
 async fn tags(aws: &Aws, cache: &Value) -> Result<Value> {
     let form = json!({"ResourceName": cache["ARN"]});
     match aws.query("ListTagsForResource", form, "TagList.Tag").await {
@@ -137,7 +137,7 @@ async fn tags(aws: &Aws, cache: &Value) -> Result<Value> {
             }
             Ok(known.unwrap_or_default())
         }
-        answer => answer,
+        response => response,
     }
 }
 
@@ -179,14 +179,14 @@ fn is_selected(cache: &Value, arns: &[String]) -> bool {
 
 fn labels(cache: &Value, tags: &Value) -> Target {
     let (option, prefix, table) = match is_serverless(cache) {
-        true => ("serverless", "serverless_cache_", SERVERLESS),
-        false => ("node", "cache_cluster_", CLUSTER),
+        true => ("serverless", "serverless_cache_", SERVERLESS_FIELDS),
+        false => ("node", "cache_cluster_", CLUSTER_FIELDS),
     };
     let mut target = Target::new("__meta_elasticache_");
     target.set("deployment_option", option);
     copy_fields(&mut target, &format!("{prefix}*"), cache, table);
     copy_tags(&mut target, &format!("{prefix}tag_"), tags.items(""));
-    for [path, pattern, table] in NUMBERED {
+    for [path, pattern, table] in NUMBERED_LISTS {
         for (index, item) in cache.items(path).iter().enumerate() {
             let pattern = format!("{prefix}{pattern}_{index}");
             copy_fields(&mut target, &pattern, item, table);

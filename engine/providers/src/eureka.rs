@@ -46,9 +46,9 @@ fn connect(source: &Source) -> Api {
 }
 
 async fn list(api: &Api) -> Result<Vec<Target>> {
-    let answer = api.send(api.request("/apps", &[])?).await?;
+    let response = api.send(api.request("/apps", &[])?).await?;
     let mut targets = Vec::new();
-    for application in xml::parse(&answer.body)?.items("application") {
+    for application in xml::parse(&response.body)?.items("application") {
         for instance in application.items("instance") {
             targets.push(target(&application.text("name"), instance));
         }

@@ -43,7 +43,8 @@ fn connect(source: &Source) -> Api {
 }
 
 async fn list(source: &Source, api: &Api) -> Result<Vec<Target>> {
-    let (project, zone) = (escape(source.text("project")), escape(source.text("zone")));
+    let project = escape(source.text("project"));
+    let zone = escape(source.text("zone"));
     let path = format!("/projects/{project}/zones/{zone}/instances");
     let query = [("filter", source.text("filter"))];
     let next = Next::Token("nextPageToken", "pageToken");
@@ -57,8 +58,12 @@ async fn list(source: &Source, api: &Api) -> Result<Vec<Target>> {
         target.address(&first.text("networkIP"), source.port());
         target.copy(instance, LABELS);
         target.set("project", source.text("project"));
-        for one in interfaces {
-            target.set_keyed("interface_ipv4_", &one.text("name"), &one.text("networkIP"));
+        for interface in interfaces {
+            target.set_keyed(
+                "interface_ipv4_",
+                &interface.text("name"),
+                &interface.text("networkIP"),
+            );
         }
         if first.at("accessConfigs.0.type") == "ONE_TO_ONE_NAT" {
             target.set("public_ip", &first.text("accessConfigs.0.natIP"));

@@ -21,7 +21,7 @@ pub(crate) static KIND: Kind = Kind {
     run: |source| source.poll_api(CLOUD_URL, |source, api| Box::pin(list(source, api))),
 };
 
-const CLOUD: &[(&str, &str)] = &[
+const CLOUD_LABELS: &[(&str, &str)] = &[
     ("hcloud_cpu_cores", "server_type.cores"),
     ("hcloud_cpu_type", "server_type.cpu_type"),
     ("hcloud_image_description", "image.description"),
@@ -34,14 +34,14 @@ const CLOUD: &[(&str, &str)] = &[
     ("server_status", "status"),
 ];
 
-const LOCATION: &[(&str, &str)] = &[
+const LOCATION_LABELS: &[(&str, &str)] = &[
     ("hcloud_datacenter_location", "name"),
     ("hcloud_datacenter_location_network_zone", "network_zone"),
     ("hcloud_location", "name"),
     ("hcloud_location_network_zone", "network_zone"),
 ];
 
-const ROBOT: &[(&str, &str)] = &[
+const ROBOT_LABELS: &[(&str, &str)] = &[
     ("public_ipv4", "server_ip"),
     ("robot_cancelled", "cancelled"),
     ("robot_product", "product"),
@@ -52,7 +52,7 @@ const ROBOT: &[(&str, &str)] = &[
 
 const CLOUD_URL: &str = "https://api.hetzner.cloud/v1";
 const PREFIX: &str = "__meta_hetzner_";
-const NEXT: Next = Next::Token("meta.pagination.next_page", "page");
+const NEXT_PAGE: Next = Next::Token("meta.pagination.next_page", "page");
 
 async fn list(source: &Source, api: &Api) -> Result<Vec<Target>> {
     match source.text("role") {
@@ -63,10 +63,12 @@ async fn list(source: &Source, api: &Api) -> Result<Vec<Target>> {
 
 async fn cloud(source: &Source, api: &Api) -> Result<Vec<Target>> {
     let size = ("per_page", "50");
-    let networks = api.pages("/networks", &[size], "networks", NEXT).await?;
+    let networks = api
+        .pages("/networks", &[size], "networks", NEXT_PAGE)
+        .await?;
     let query = [size, ("label_selector", source.text("label_selector"))];
     let mut targets = Vec::new();
-    for server in &api.pages("/servers", &query, "servers", NEXT).await? {
+    for server in &api.pages("/servers", &query, "servers", NEXT_PAGE).await? {
         // Prometheus writes `<nil>` for a missing address. Do the same, because existing relabel
         // rules may match that text.
         let public = |path| server["public_net"].at(path).as_str().unwrap_or("<nil>");
@@ -75,8 +77,8 @@ async fn cloud(source: &Source, api: &Api) -> Result<Vec<Target>> {
         target.set("public_ipv4", public("ipv4.ip"));
         target.set("public_ipv6_network", public("ipv6.ip"));
         target.set("role", "hcloud");
-        target.copy(server, CLOUD);
-        target.copy(&server["location"], LOCATION);
+        target.copy(server, CLOUD_LABELS);
+        target.copy(&server["location"], LOCATION_LABELS);
         for part in ["memory", "disk"] {
             let size = server["server_type"][part].as_f64().unwrap_or(0.0) as u64;
             target.set(&format!("hcloud_{part}_size_gb"), &size.to_string());
@@ -102,12 +104,12 @@ async fn robot(source: &Source, api: &Api) -> Result<Vec<Target>> {
         let mut target = Target::new(PREFIX);
         target.address(&server.text("server_ip"), source.port());
         target.set("role", "robot");
-        target.copy(server, ROBOT);
+        target.copy(server, ROBOT_LABELS);
         for name in ["datacenter", "robot_datacenter"] {
             target.set(name, &server.text("dc").to_lowercase());
         }
         let mut subnets = server.items("subnet").iter();
-        if let Some(subnet) = subnets.find(|one| one.text("ip").contains(':')) {
+        if let Some(subnet) = subnets.find(|subnet| subnet.text("ip").contains(':')) {
             let network = format!("{}/{}", subnet.text("ip"), subnet.text("mask"));
             target.set("public_ipv6_network", &network);
         }

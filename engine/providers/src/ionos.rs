@@ -37,7 +37,8 @@ const LABELS: &[(&str, &str)] = &[
 async fn list(source: &Source, api: &Api) -> Result<Vec<Target>> {
     let datacenter = escape(source.text("datacenter_id"));
     let path = format!("/datacenters/{datacenter}/servers");
-    let (mut targets, mut offset) = (Vec::new(), 0);
+    let mut targets = Vec::new();
+    let mut offset = 0;
     let mut pages = Pages::default();
     loop {
         let query = [("depth", "3"), ("offset", &offset.to_string())];

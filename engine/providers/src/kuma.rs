@@ -88,7 +88,7 @@ async fn fetch(
     let result = call.await;
     source.observe(&DURATION, &[], began.elapsed());
     match result {
-        Ok(answer) if field(&answer, "type_url", "typeUrl") == TYPE_URL => *last = answer,
+        Ok(response) if field(&response, "type_url", "typeUrl") == TYPE_URL => *last = response,
         Ok(_) => return Err("the response contains no monitoring assignments".into()),
         Err(error) if error.status == Some(304) => source.add(&SKIPPED),
         Err(error) => return Err(error),

@@ -47,7 +47,7 @@ fn connect(source: &Source) -> Api {
 }
 
 async fn pages(api: &Api, path: &str) -> Result<Vec<Value>> {
-    let next = Next::Page(|answer, page, _| page < answer.number("pages"));
+    let next = Next::Page(|response, page, _| page < response.number("pages"));
     api.pages(path, &[("page_size", "500")], "data", next).await
 }
 
@@ -57,7 +57,10 @@ async fn list(source: &Source, api: &Api) -> Result<Vec<Target>> {
     let ranges = pages(api, "/networking/ipv6/ranges").await?;
     let separator = source.text("tag_separator");
     let mut targets = Vec::new();
-    for instance in instances.iter().filter(|one| !one.items("ipv4").is_empty()) {
+    for instance in instances
+        .iter()
+        .filter(|instance| !instance.items("ipv4").is_empty())
+    {
         let mut target = Target::new("__meta_linode_");
         target.copy(instance, LABELS);
         target.set("gpus", &instance.number("specs.gpus").to_string());
@@ -82,8 +85,8 @@ async fn list(source: &Source, api: &Api) -> Result<Vec<Target>> {
         }
         if let Some((slaac, _)) = instance.text("ipv6").split_once('/') {
             set_ip(&mut target, "public_ipv6", ips.get(slaac));
-            let own = ranges.iter().filter(|one| one["route_target"] == slaac);
-            let own = own.map(|one| format!("{}/{}", one.text("range"), one.text("prefix")));
+            let own = ranges.iter().filter(|range| range["route_target"] == slaac);
+            let own = own.map(|value| format!("{}/{}", value.text("range"), value.text("prefix")));
             target.join("ipv6_ranges", &Vec::from_iter(own), separator);
         }
         target.join("extra_ips", &extra, separator);

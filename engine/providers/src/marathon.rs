@@ -36,8 +36,8 @@ async fn list(source: &Source, mut api: Api) -> Result<Vec<Target>> {
     if !token.is_empty() {
         api = api.header("Authorization", &format!("token={token}"));
     }
-    let answer = api.get("/v2/apps/", &[("embed", "apps.tasks")]).await?;
-    Ok(answer.items("apps").iter().flat_map(targets).collect())
+    let response = api.get("/v2/apps/", &[("embed", "apps.tasks")]).await?;
+    Ok(response.items("apps").iter().flat_map(targets).collect())
 }
 
 fn targets(app: &Value) -> Vec<Target> {

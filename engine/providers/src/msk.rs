@@ -22,7 +22,7 @@ pub(crate) static SERVICE: Service = Service {
     list: |aws| Box::pin(list(aws)),
 };
 
-const CLUSTER: &[(&str, &str)] = &[
+const CLUSTER_LABELS: &[(&str, &str)] = &[
     ("cluster_arn", "clusterArn"),
     ("cluster_name", "clusterName"),
     ("cluster_state", "state"),
@@ -30,13 +30,13 @@ const CLUSTER: &[(&str, &str)] = &[
     ("cluster_version", "currentVersion"),
 ];
 
-const SOFTWARE: &[(&str, &str)] = &[
+const SOFTWARE_LABELS: &[(&str, &str)] = &[
     ("cluster_configuration_arn", "configurationArn"),
     ("cluster_configuration_revision", "configurationRevision"),
     ("cluster_kafka_version", "kafkaVersion"),
 ];
 
-const NODE: &[(&str, &str)] = &[
+const NODE_LABELS: &[(&str, &str)] = &[
     ("broker_client_subnet", "brokerNodeInfo.clientSubnet"),
     ("broker_client_vpc_ip", "brokerNodeInfo.clientVpcIpAddress"),
     ("node_added_time", "addedToClusterTime"),
@@ -45,7 +45,7 @@ const NODE: &[(&str, &str)] = &[
     ("node_instance_type", "instanceType"),
 ];
 
-const NEXT: Next = Next::Token("nextToken", "nextToken");
+const NEXT_PAGE: Next = Next::Token("nextToken", "nextToken");
 const PAGE_SIZE: (&str, &str) = ("maxResults", "100");
 
 async fn list(aws: &Aws) -> Result<Vec<Target>> {
@@ -60,22 +60,24 @@ async fn list(aws: &Aws) -> Result<Vec<Target>> {
     let query = [("clusterTypeFilter", "PROVISIONED"), PAGE_SIZE];
     let mut clusters = match calls.is_empty() {
         true => {
-            api.pages("/api/v2/clusters", &query, "clusterInfoList", NEXT)
+            api.pages("/api/v2/clusters", &query, "clusterInfoList", NEXT_PAGE)
                 .await?
         }
-        false => aws.all(calls).await?,
+        false => aws.run_concurrently(calls).await?,
     };
     clusters.retain(|cluster| cluster["clusterType"] == "PROVISIONED");
     let mut calls = Calls::new();
     for cluster in &clusters {
         calls.push(Box::pin(async move {
             let path = format!("/v1/clusters/{}/nodes", escape(&cluster.text("clusterArn")));
-            let nodes = api.pages(&path, &[PAGE_SIZE], "nodeInfoList", NEXT).await?;
+            let nodes = api
+                .pages(&path, &[PAGE_SIZE], "nodeInfoList", NEXT_PAGE)
+                .await?;
             Ok(nodes.into())
         }));
     }
     let mut targets = Vec::new();
-    for (nodes, cluster) in aws.all(calls).await?.iter().zip(&clusters) {
+    for (nodes, cluster) in aws.run_concurrently(calls).await?.iter().zip(&clusters) {
         for node in nodes.items("") {
             add_targets(&mut targets, cluster, node, aws.source.port());
         }
@@ -87,14 +89,14 @@ fn add_targets(targets: &mut Vec<Target>, cluster: &Value, node: &Value, port: u
     let exporters = cluster.at("provisioned.openMonitoring.prometheus");
     let enabled = |name: &str| exporters[name].text("enabledInBroker");
     let mut target = Target::new("__meta_msk_");
-    target.copy(cluster, CLUSTER);
+    target.copy(cluster, CLUSTER_LABELS);
     target.copy(
         cluster.at("provisioned.currentBrokerSoftwareInfo"),
-        SOFTWARE,
+        SOFTWARE_LABELS,
     );
     target.copy_map("cluster_tag_", &cluster["tags"]);
     target.set("cluster_jmx_exporter_enabled", &enabled("jmxExporter"));
-    target.copy(node, NODE);
+    target.copy(node, NODE_LABELS);
     let role = if node["brokerNodeInfo"].is_object() {
         let id = node.at("brokerNodeInfo.brokerId").as_f64().unwrap_or(0.0);
         target.set("broker_id", &format!("{id:.0}"));

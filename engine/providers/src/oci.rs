@@ -36,7 +36,7 @@ pub(crate) static KIND: Kind = Kind {
     run: |source| source.poll_with(connect(&source), |source, api| Box::pin(list(source, api))),
 };
 
-const INSTANCE: &[(&str, &str)] = &[
+const INSTANCE_LABELS: &[(&str, &str)] = &[
     ("availability_domain", "availabilityDomain"),
     ("compartment_id", "compartmentId"),
     ("fault_domain", "faultDomain"),
@@ -48,7 +48,7 @@ const INSTANCE: &[(&str, &str)] = &[
     ("region", "region"),
 ];
 
-const VNIC: &[(&str, &str)] = &[
+const VNIC_LABELS: &[(&str, &str)] = &[
     ("hostname_label", "hostnameLabel"),
     ("private_ip", "privateIp"),
     ("public_ip", "publicIp"),
@@ -145,14 +145,15 @@ impl Session {
     }
 
     async fn pages(&mut self, path: &str, query: &[(&str, &str)]) -> Result<Vec<Value>> {
-        let (mut all, mut page) = (Vec::new(), String::new());
+        let mut all = Vec::new();
+        let mut page = String::new();
         let mut pages = Pages::default();
         loop {
             let query = [query, &[("limit", "100"), ("page", &page)]].concat();
             let request = self.request(path, &query).await?;
-            let answer = pages.send(&self.api, request).await?;
-            all.extend(answer.list()?);
-            page = answer.header("opc-next-page").to_owned();
+            let response = pages.send(&self.api, request).await?;
+            all.extend(response.list()?);
+            page = response.header("opc-next-page").to_owned();
             if page.is_empty() {
                 return Ok(all);
             }
@@ -161,7 +162,8 @@ impl Session {
 
     /// The tenancy and all active compartments below it that the user may list.
     async fn compartments(&mut self, tenancy: &str) -> Result<Vec<String>> {
-        let (mut all, mut next) = (vec![tenancy.to_owned()], 0);
+        let mut all = vec![tenancy.to_owned()];
+        let mut next = 0;
         while let Some(parent) = all.get(next) {
             let query = [
                 ("compartmentId", parent.as_str()),
@@ -188,8 +190,8 @@ fn target(source: &Source, instance: &Value, vnic: &Value) -> Option<Target> {
     let host = first_text(vnic, &["privateIp", "publicIp"]).or(ipv6.first().cloned())?;
     let mut target = Target::new("__meta_oci_");
     target.address(&host, source.port());
-    target.copy(instance, INSTANCE);
-    target.copy(vnic, VNIC);
+    target.copy(instance, INSTANCE_LABELS);
+    target.copy(vnic, VNIC_LABELS);
     target.set("tenancy_id", source.text("tenancy"));
     target.join("ipv6_addresses", &ipv6, ",");
     target.copy_map("tag_", &instance["freeformTags"]);

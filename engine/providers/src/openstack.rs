@@ -49,7 +49,7 @@ pub(crate) static KIND: Kind = Kind {
     run: |source| source.poll_api("", |source, api| Box::pin(list(source, api))),
 };
 
-const INSTANCE: &[(&str, &str)] = &[
+const INSTANCE_LABELS: &[(&str, &str)] = &[
     ("instance_id", "id"),
     ("instance_image", "image.id"),
     ("instance_name", "name"),
@@ -58,7 +58,7 @@ const INSTANCE: &[(&str, &str)] = &[
     ("user_id", "user_id"),
 ];
 
-const HYPERVISOR: &[(&str, &str)] = &[
+const HYPERVISOR_LABELS: &[(&str, &str)] = &[
     ("hypervisor_host_ip", "host_ip"),
     ("hypervisor_hostname", "hypervisor_hostname"),
     ("hypervisor_id", "id"),
@@ -67,7 +67,7 @@ const HYPERVISOR: &[(&str, &str)] = &[
     ("hypervisor_type", "hypervisor_type"),
 ];
 
-const LOAD_BALANCER: &[(&str, &str)] = &[
+const LOAD_BALANCER_LABELS: &[(&str, &str)] = &[
     ("loadbalancer_availability_zone", "availability_zone"),
     ("loadbalancer_id", "id"),
     ("loadbalancer_name", "name"),
@@ -93,11 +93,11 @@ async fn list(source: &Source, api: &Api) -> Result<Vec<Target>> {
     let identity = api.at(url.trim_end_matches('/').trim_end_matches("/v3"));
     let body = login(source)?.to_string();
     let request = identity.post_request("/v3/auth/tokens", body)?;
-    let answer = identity.send(request).await?;
+    let response = identity.send(request).await?;
     let session = Session {
         source,
-        api: identity.header("x-auth-token", answer.header("x-subject-token")),
-        login: answer.json()?,
+        api: identity.header("x-auth-token", response.header("x-subject-token")),
+        login: response.json()?,
     };
     match source.text("role") {
         "instance" => session.instances().await,
@@ -158,12 +158,13 @@ struct Session<'a> {
 
 impl Session<'_> {
     fn endpoint(&self, service: &str) -> Result<Api> {
-        let (region, interface) = (self.source.text("region"), self.source.text("availability"));
+        let region = self.source.text("region");
+        let interface = self.source.text("availability");
         for entry in self.login.items("token.catalog") {
-            for one in entry.items("endpoints") {
-                let is_here = one["region"] == region || one["region_id"] == region;
-                if entry["type"] == service && one["interface"] == interface && is_here {
-                    let url = one.text("url");
+            for item in entry.items("endpoints") {
+                let is_here = item["region"] == region || item["region_id"] == region;
+                if entry["type"] == service && item["interface"] == interface && is_here {
+                    let url = item.text("url");
                     return Ok(self
                         .api
                         .at(url.trim_end_matches('/').trim_end_matches("/v2.0")));
@@ -230,7 +231,7 @@ impl Session<'_> {
                 continue;
             };
             let mut common = Target::new(PREFIX);
-            common.copy(server, INSTANCE);
+            common.copy(server, INSTANCE_LABELS);
             common.set("instance_flavor", &flavor);
             common.copy_map("tag_", &server["metadata"]);
             for (pool, addresses) in server.entries("addresses") {
@@ -258,7 +259,7 @@ impl Session<'_> {
         for hypervisor in &hypervisors.await? {
             let mut target = Target::new(PREFIX);
             target.address(&hypervisor.text("host_ip"), self.source.port());
-            target.copy(hypervisor, HYPERVISOR);
+            target.copy(hypervisor, HYPERVISOR_LABELS);
             targets.push(target);
         }
         Ok(targets)
@@ -274,15 +275,15 @@ impl Session<'_> {
         let listeners = Index::new(listeners, "loadbalancers.0.id");
         let floating = Index::new(self.floating_ips().await?, "port_id");
         let mut targets = Vec::new();
-        for one in &list("/v2.0/lbaas/loadbalancers", "loadbalancers").await? {
-            let Some(port) = listeners.get(&one.text("id"))["protocol_port"].as_u64() else {
+        for value in &list("/v2.0/lbaas/loadbalancers", "loadbalancers").await? {
+            let Some(port) = listeners.get(&value.text("id"))["protocol_port"].as_u64() else {
                 continue;
             };
             let mut target = Target::new(PREFIX);
-            target.address(&one.text("vip_address"), port);
-            target.copy(one, LOAD_BALANCER);
-            target.set("loadbalancer_tags", &one.texts("tags").join(","));
-            let ip = floating.get(&one.text("vip_port_id"));
+            target.address(&value.text("vip_address"), port);
+            target.copy(value, LOAD_BALANCER_LABELS);
+            target.set("loadbalancer_tags", &value.texts("tags").join(","));
+            let ip = floating.get(&value.text("vip_port_id"));
             target.set("loadbalancer_floating_ip", &ip.text("floating_ip_address"));
             targets.push(target);
         }

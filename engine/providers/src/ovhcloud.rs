@@ -31,7 +31,7 @@ pub(crate) static KIND: Kind = Kind {
     run: |source| source.poll_with(connect(&source), |source, api| Box::pin(list(source, api))),
 };
 
-const VPS: &[(&str, &str)] = &[
+const VPS_LABELS: &[(&str, &str)] = &[
     ("cluster", "cluster"),
     ("display_name", "displayName"),
     ("model_name", "model.name"),
@@ -53,7 +53,7 @@ const VPS_NUMBERS: &[(&str, &str)] = &[
     ("vcore", "vcore"),
 ];
 
-const DEDICATED: &[(&str, &str)] = &[
+const DEDICATED_LABELS: &[(&str, &str)] = &[
     ("commercial_range", "commercialRange"),
     ("datacenter", "datacenter"),
     ("name", "name"),
@@ -115,7 +115,7 @@ async fn list(source: &Source, api: &Api) -> Result<Vec<Target>> {
     for name in get(root.to_owned()).await?.texts("") {
         let path = format!("{root}/{}", escape(&name));
         match concurrently(2, vec![get(path.clone()), get(path + "/ips")]).await {
-            Ok(answers) => targets.extend(target(is_vps, &answers[0], &answers[1])),
+            Ok(responses) => targets.extend(target(is_vps, &responses[0], &responses[1])),
             // The credentials do not cover this server, or it has been deleted or has expired.
             Err(error) if matches!(error.status, Some(403 | 404 | 460)) => {
                 // Do not log the error's text, which may contain the consumer key.
@@ -133,10 +133,10 @@ async fn list(source: &Source, api: &Api) -> Result<Vec<Target>> {
 
 fn target(is_vps: bool, server: &Value, ips: &Value) -> Option<Target> {
     let (prefix, texts, numbers) = match is_vps {
-        true => ("__meta_ovhcloud_vps_", VPS, VPS_NUMBERS),
+        true => ("__meta_ovhcloud_vps_", VPS_LABELS, VPS_NUMBERS),
         false => (
             "__meta_ovhcloud_dedicated_server_",
-            DEDICATED,
+            DEDICATED_LABELS,
             DEDICATED_NUMBERS,
         ),
     };

@@ -31,11 +31,11 @@ pub(crate) static KIND: Kind = Kind {
 
 async fn list(source: &Source, api: &Api) -> Result<Vec<Target>> {
     let query = source.text("query");
-    let answer = api
+    let response = api
         .post("/pdb/query/v4", &json!({ "query": query }))
         .await?;
     let mut targets = Vec::new();
-    for resource in answer.as_array().ok_or("the answer is not a list")? {
+    for resource in response.as_array().ok_or("the response is not a list")? {
         let mut target = Target::new("__meta_puppetdb_");
         target.address(&resource.text("certname"), source.port());
         target.set("query", query);

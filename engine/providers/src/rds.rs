@@ -30,7 +30,7 @@ pub(crate) static SERVICE: Service = Service {
 
 /// The API fields that become labels for both clusters and instances, in the format that
 /// [`copy_fields`] takes.
-const COMMON: &str = "
+const COMMON_FIELDS: &str = "
     ActivityStreamKinesisStreamName ActivityStreamKmsKeyId ActivityStreamMode
     ActivityStreamStatus AllocatedStorage AutoMinorVersionUpgrade AutomaticRestartTime
     AwsBackupRecoveryPointArn BackupRetentionPeriod CharacterSetName CopyTagsToSnapshot
@@ -41,7 +41,7 @@ const COMMON: &str = "
     PreferredBackupWindow PreferredMaintenanceWindow PubliclyAccessible StorageEncrypted
     StorageEncryptionType StorageThroughput StorageType UpgradeRolloutOrder";
 
-const CLUSTER: &str = "
+const CLUSTER_FIELDS: &str = "
     arn=DBClusterArn identifier=DBClusterIdentifier instance_class=DBClusterInstanceClass
     parameter_group=DBClusterParameterGroup resource_id=DbClusterResourceId
     subnet_group=DBSubnetGroup BacktrackConsumedChangeRecords BacktrackWindow Capacity
@@ -51,7 +51,7 @@ const CLUSTER: &str = "
     IOOptimizedNextAllowedModificationTime LocalWriteForwardingStatus Port ReaderEndpoint
     ReplicationSourceIdentifier ServerlessV2PlatformVersion Status";
 
-const INSTANCE: &str = "
+const INSTANCE_FIELDS: &str = "
     arn=DBInstanceArn class=DBInstanceClass identifier=DBInstanceIdentifier port=DbInstancePort
     resource_id=DbiResourceId status=DBInstanceStatus
     subnet_group=DBSubnetGroup.DBSubnetGroupName ActivityStreamEngineNativeAuditFieldsIncluded
@@ -74,7 +74,7 @@ async fn list(aws: &Aws) -> Result<Vec<Target>> {
     if calls.is_empty() {
         calls.push(describe(json!({})));
     }
-    let clusters = flatten(aws.all(calls).await?);
+    let clusters = flatten(aws.run_concurrently(calls).await?);
     let mut form = json!({"Filters.Filter.1.Name": "db-cluster-id"});
     for (number, filter) in (2..).zip(aws.source.list("filters")) {
         form[format!("Filters.Filter.{number}.Name")] = filter.text("name").into();
@@ -91,10 +91,10 @@ async fn list(aws: &Aws) -> Result<Vec<Target>> {
         ));
     }
     let mut targets = Vec::new();
-    for (instances, cluster) in aws.all(calls).await?.iter().zip(&clusters) {
+    for (instances, cluster) in aws.run_concurrently(calls).await?.iter().zip(&clusters) {
         let mut common = Target::new("__meta_rds_");
-        copy_fields(&mut common, "cluster_*", cluster, COMMON);
-        copy_fields(&mut common, "cluster_*", cluster, CLUSTER);
+        copy_fields(&mut common, "cluster_*", cluster, COMMON_FIELDS);
+        copy_fields(&mut common, "cluster_*", cluster, CLUSTER_FIELDS);
         copy_tags(&mut common, "cluster_tag_", cluster.items("TagList.Tag"));
         let members = cluster.items("DBClusterMembers.DBClusterMember");
         for instance in instances.items("") {
@@ -104,8 +104,8 @@ async fn list(aws: &Aws) -> Result<Vec<Target>> {
             };
             let mut target = common.clone();
             target.address(host, aws.source.port());
-            copy_fields(&mut target, "instance_*", instance, COMMON);
-            copy_fields(&mut target, "instance_*", instance, INSTANCE);
+            copy_fields(&mut target, "instance_*", instance, COMMON_FIELDS);
+            copy_fields(&mut target, "instance_*", instance, INSTANCE_FIELDS);
             copy_tags(&mut target, "instance_tag_", instance.items("TagList.Tag"));
             let member = find(
                 members,

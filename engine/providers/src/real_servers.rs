@@ -135,7 +135,7 @@ fn consul_with_more_services_than_connections_and_a_restart() {
         shell("consul maint -enable");
         run.until(&|all| {
             all.iter()
-                .all(|one| one.get("__meta_consul_health") == "maintenance")
+                .all(|labels| labels.get("__meta_consul_health") == "maintenance")
         });
         assert_eq!(run.status().failures, failures);
         shell("kill -9 $(cat pid)");
@@ -208,7 +208,7 @@ fn docker_with_containers_and_a_swarm() {
             &entry("filters: [{name: label, values: [a.b=c]}]"),
             3,
         );
-        let is_sidecar = |one: &Labels| one.get("__meta_docker_container_name") == "/sidecar";
+        let is_sidecar = |labels: &Labels| labels.get("__meta_docker_container_name") == "/sidecar";
         discover("docker", &entry("")).until(&|targets| targets.iter().any(is_sidecar));
         for role in ["nodes", "services", "tasks"] {
             assert_as_promtool("dockerswarm", &entry(&format!("role: {role}")), 1);

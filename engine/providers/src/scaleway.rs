@@ -36,7 +36,7 @@ pub(crate) static KIND: Kind = Kind {
     },
 };
 
-const INSTANCE: &[(&str, &str)] = &[
+const INSTANCE_LABELS: &[(&str, &str)] = &[
     ("boot_type", "boot_type"),
     ("hostname", "hostname"),
     ("id", "id"),
@@ -58,7 +58,7 @@ const INSTANCE: &[(&str, &str)] = &[
     ("zone", "zone"),
 ];
 
-const BAREMETAL: &[(&str, &str)] = &[
+const BAREMETAL_LABELS: &[(&str, &str)] = &[
     ("id", "id"),
     ("name", "name"),
     ("project_id", "project_id"),
@@ -71,8 +71,8 @@ const ADDRESSES: &[&str] = &["private_ip", "public_ip.address", "ipv6.address"];
 
 /// Requests more pages until the response's `total_count` items are read. The list of instances has
 /// no `total_count`, so it is read until a page is empty.
-const NEXT: Next = Next::Page(|answer, _, count| {
-    let total = answer["total_count"].as_u64();
+const NEXT_PAGE: Next = Next::Page(|response, _, count| {
+    let total = response["total_count"].as_u64();
     total.is_none_or(|total| (count as u64) < total)
 });
 
@@ -101,13 +101,13 @@ async fn instances(source: &Source, api: &Api, zone: &str) -> Result<Vec<Target>
     let tags = source.texts("tags_filter").join(",");
     let query = [("name", source.text("name_filter")), ("tags", &tags)];
     let path = format!("/instance/v1/zones/{zone}/servers");
-    let servers = api.pages(&path, &query, "servers", NEXT).await?;
+    let servers = api.pages(&path, &query, "servers", NEXT_PAGE).await?;
     let region = zone.rsplit_once('-').map_or(zone, |(region, _)| region);
     let private_ips = private_ips(api, region, &servers).await?;
     let mut targets = Vec::new();
     for server in &servers {
         let mut target = Target::new("__meta_scaleway_instance_");
-        target.copy(server, INSTANCE);
+        target.copy(server, INSTANCE_LABELS);
         target.set("region", region);
         target.join("tags", &server.texts("tags"), ",");
         if server.at("public_ip.family") != "inet6" {
@@ -146,7 +146,7 @@ async fn private_ips(api: &Api, region: &str, servers: &[Value]) -> Result<Index
     for batch in nics.chunks(50) {
         let mut query = vec![("resource_types", "instance_private_nic")];
         query.extend(batch.iter().map(|id| ("resource_ids", id.as_str())));
-        ips.extend(api.pages(&path, &query, "ips", NEXT).await?);
+        ips.extend(api.pages(&path, &query, "ips", NEXT_PAGE).await?);
     }
     ips.retain(|ip| !ip.flag("is_ipv6"));
     Ok(Index::new(ips, "resource.id"))
@@ -158,17 +158,20 @@ async fn baremetal(source: &Source, api: &Api, zone: &str) -> Result<Vec<Target>
     for tag in source.texts("tags_filter") {
         query.push(("tags", tag));
     }
-    let offers = api.pages(&path("offers"), &[], "offers", NEXT).await?;
-    let systems = api.pages(&path("os"), &[], "os", NEXT).await?;
+    let offers = api.pages(&path("offers"), &[], "offers", NEXT_PAGE).await?;
+    let systems = api.pages(&path("os"), &[], "os", NEXT_PAGE).await?;
     let mut targets = Vec::new();
-    for server in &api.pages(&path("servers"), &query, "servers", NEXT).await? {
+    for server in &api
+        .pages(&path("servers"), &query, "servers", NEXT_PAGE)
+        .await?
+    {
         let address = |version| find(server.items("ips"), "version", version)["address"].as_str();
         let Some(host) = address("IPv4").or(address("IPv6")) else {
             continue;
         };
         let mut target = Target::new("__meta_scaleway_baremetal_");
         target.address(host, source.port());
-        target.copy(server, BAREMETAL);
+        target.copy(server, BAREMETAL_LABELS);
         target.set("public_ipv4", address("IPv4").unwrap_or_default());
         target.set("public_ipv6", address("IPv6").unwrap_or_default());
         let offer = find(&offers, "id", &server.text("offer_id"));

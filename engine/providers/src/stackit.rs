@@ -130,7 +130,8 @@ async fn list(source: &Source, api: &Api) -> Result<Vec<Target>> {
     let mut targets = Vec::new();
     for server in api.get(&path, &[("details", "true")]).await?.items("items") {
         let nics = server.items("nics");
-        let (public, private) = (column(nics, "publicIp"), column(nics, "ipv4"));
+        let public = column(nics, "publicIp");
+        let private = column(nics, "ipv4");
         let Some(host) = public.first().or(private.first()) else {
             continue;
         };

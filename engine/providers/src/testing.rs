@@ -122,13 +122,13 @@ impl Server {
                     address,
                     ..shared.clone()
                 }
-                .answer(sent, stream)
+                .respond(sent, stream)
             });
         let address = Box::leak(Box::new(running)).address().to_string();
         Self { address, ..own }
     }
 
-    fn answer(&self, sent: &Request, stream: &mut TcpStream) -> io::Result<After> {
+    fn respond(&self, sent: &Request, stream: &mut TcpStream) -> io::Result<After> {
         let mut request = format!(
             "{} {}\n",
             sent.method,
@@ -147,7 +147,8 @@ impl Server {
         let Some(status) = reply.status else {
             return Ok(After::KeepAlive);
         };
-        let (headers, body) = (self.fill(&reply.headers), self.fill(&reply.body));
+        let headers = self.fill(&reply.headers);
+        let body = self.fill(&reply.body);
         let length = body.len() + reply.missing_bytes;
         let head = format!("HTTP/1.1 {status} \r\nConnection: close\r\nContent-Length: {length}");
         stream.write_all(format!("{head}\r\n{headers}\r\n{body}").as_bytes())?;
@@ -304,7 +305,8 @@ impl Run {
     #[track_caller]
     pub fn targets(&mut self) -> Vec<Labels> {
         eventually(|| {
-            let (targets, status) = (self.current(), self.status());
+            let targets = self.current();
+            let status = self.status();
             assert!(
                 status.last_success.is_some() || status.last_error.is_empty(),
                 "{}",

@@ -28,27 +28,28 @@ pub(crate) static KIND: Kind = Kind {
     run: |source| source.poll_with(connect(&source), |source, api| Box::pin(list(source, api))),
 };
 
-const CONTAINER: &[(&str, &str)] = &[
+const CONTAINER_LABELS: &[(&str, &str)] = &[
     ("machine_id", "vm_uuid"),
     ("machine_alias", "vm_alias"),
     ("machine_brand", "vm_brand"),
     ("machine_image", "vm_image_uuid"),
     ("server_id", "server_uuid"),
 ];
-const COMPUTE_NODE: &[(&str, &str)] = &[
+const COMPUTE_NODE_LABELS: &[(&str, &str)] = &[
     ("machine_id", "server_uuid"),
     ("machine_alias", "server_hostname"),
 ];
 
 fn connect(source: &Source) -> Api {
-    let (host, version) = (source.text("endpoint"), source.count("version"));
+    let host = source.text("endpoint");
+    let version = source.count("version");
     source.api(&format!("https://{host}:{}/v{version}", source.port()))
 }
 
 async fn list(source: &Source, api: &Api) -> Result<Vec<Target>> {
     let (path, items, labels) = match source.text("role") {
-        "cn" => ("/gz/discover", "cns", COMPUTE_NODE),
-        _ => ("/discover", "containers", CONTAINER),
+        "cn" => ("/gz/discover", "cns", COMPUTE_NODE_LABELS),
+        _ => ("/discover", "containers", CONTAINER_LABELS),
     };
     let groups = source.texts("groups").join(",");
     let mut targets = Vec::new();

@@ -29,7 +29,7 @@ pub(crate) static KIND: Kind = Kind {
     run: |source| Box::pin(run(source)),
 };
 
-const ENDPOINT: &[(&str, &str)] = &[
+const ENDPOINT_LABELS: &[(&str, &str)] = &[
     ("system_id", "system_id"),
     ("endpoint_name", "endpoint_name"),
     ("exporter", "exporter_name"),
@@ -92,11 +92,12 @@ async fn list(source: &Source, api: &Api, token: &str) -> Result<Vec<Target>> {
     let mut targets = Vec::new();
     for endpoint in endpoints.items("") {
         let id = endpoint.text("system_id");
-        let (network, groups) = (networks.get(&id), systems.get(&id).items("system_groups"));
+        let network = networks.get(&id);
+        let groups = systems.get(&id).items("system_groups");
         let groups: Vec<_> = groups.iter().map(|group| group.text("name")).collect();
         let mut target = Target::new("__meta_uyuni_");
         target.address(&network.text("hostname"), endpoint.number("port"));
-        target.copy(endpoint, ENDPOINT);
+        target.copy(endpoint, ENDPOINT_LABELS);
         target.set("minion_hostname", &network.text("hostname"));
         target.set("primary_fqdn", &network.text("primary_fqdn"));
         target.set("groups", &groups.join(source.text("separator")));
@@ -114,9 +115,12 @@ async fn call(api: &Api, method: &str, parameters: Value) -> Result<Value> {
         body += &format!("<param>{}</param>", encode(parameter));
     }
     let request = api.post_request("/rpc/api", body + "</params></methodCall>")?;
-    let answer = xml::parse(&api.send(request).await?.body)?;
-    match (answer.at("params.param.value"), answer.at("fault.value")) {
-        (Value::Null, Value::Null) => Err(format!("{method}: the answer is not XML-RPC").into()),
+    let response = xml::parse(&api.send(request).await?.body)?;
+    match (
+        response.at("params.param.value"),
+        response.at("fault.value"),
+    ) {
+        (Value::Null, Value::Null) => Err(format!("{method}: the response is not XML-RPC").into()),
         (value, Value::Null) => Ok(decode(value)),
         (_, fault) => Err(format!("{method}: {:.300}", decode(fault).text("faultString")).into()),
     }
@@ -181,7 +185,7 @@ mod tests {
             let body = format!("<methodResponse>{content}</methodResponse>");
             server.on(&format!("POST /rpc/api {words}"), Reply::text(body));
         };
-        let answer = |words, value: &str| {
+        let response = |words, value: &str| {
             respond(
                 words,
                 format!("<params><param><value>{value}</value></param></params>"),
@@ -190,16 +194,16 @@ mod tests {
         let one = |members: &[(&str, &str)]| array(&structure(members));
         let groups = array(&(structure(&[("name", "a")]) + &structure(&[("name", "b")])));
         let id = ("system_id", "<i4>7</i4>");
-        answer("auth.login >u< >p&lt;&amp;<", "<string>session1</string>");
-        answer(
+        response("auth.login >u< >p&lt;&amp;<", "<string>session1</string>");
+        response(
             "WithEntitlement session1 >paid<",
             &one(&[("id", id.1), ("system_groups", &groups)]),
         );
-        answer(
+        response(
             "getNetworkForSystems <int>7<",
             &one(&[id, ("hostname", "h"), ("primary_fqdn", "h.test")]),
         );
-        answer(
+        response(
             "listEndpoints <int>7<",
             &one(&[
                 id,
@@ -223,8 +227,8 @@ mod tests {
         let fault = structure(&[("faultString", "session1 has expired")]);
         respond("session1", format!("<fault>{fault}</fault>"));
         run.error_with("<secret> has expired");
-        answer("auth.login", "session2");
-        answer("session2", &array(""));
+        response("auth.login", "session2");
+        response("session2", &array(""));
         run.until(&|targets| targets.is_empty());
     }
 }

@@ -228,8 +228,9 @@ impl Session {
         session
             .send(&[0, 0, 0, wanted_ms, 0, 0, 16], &[0; 16])
             .await?;
-        let mut answer = session.receive().await?;
-        let (_version, granted_ms) = (answer.int()?, answer.int()?);
+        let mut response = session.receive().await?;
+        let _version = response.int()?;
+        let granted_ms = response.int()?;
         if granted_ms <= 0 {
             return Err(io::Error::other("the server refuses the session"));
         }
@@ -262,7 +263,7 @@ impl Session {
 
     /// Returns the error code and body of the next response, recording any watch events that
     /// precede it.
-    async fn answer(&mut self) -> io::Result<(i32, Message)> {
+    async fn read_response(&mut self) -> io::Result<(i32, Message)> {
         while self.event_bytes < self.bytes_max {
             let mut message = timeout(self.timeout, self.receive()).await??;
             let id = message.int()?;
@@ -281,13 +282,14 @@ impl Session {
     /// Runs a read operation on `path` and sets a watch on it. Returns `None` if the node does not
     /// exist.
     async fn call(&mut self, operation: i32, path: &str) -> io::Result<Option<Message>> {
-        let (id, watch) = (1, [1]);
+        let id = 1;
+        let watch = [1];
         self.send(
             &[id, operation, path.len() as i32],
             &[path.as_bytes(), &watch].concat(),
         )
         .await?;
-        match self.answer().await? {
+        match self.read_response().await? {
             (0, message) => Ok(Some(message)),
             (NO_NODE, _) => Ok(None),
             (NO_AUTH, _) => Err(io::Error::other(format!(
@@ -299,11 +301,11 @@ impl Session {
 
     /// The data of a node and the names of its children.
     async fn read_node(&mut self, path: &str) -> io::Result<Option<(Vec<u8>, Vec<String>)>> {
-        let answers = (
+        let responses = (
             self.call(GET_DATA, path).await?,
             self.call(GET_CHILDREN, path).await?,
         );
-        let (Some(mut data), Some(mut list)) = answers else {
+        let (Some(mut data), Some(mut list)) = responses else {
             return Ok(None);
         };
         let mut children = Vec::new();
@@ -318,7 +320,7 @@ impl Session {
         while self.changed.is_empty() {
             let _ = timeout(self.timeout / 3, self.stream.peek(&mut [0])).await;
             self.send(&[PING_ID, PING], &[]).await?;
-            self.answer().await?;
+            self.read_response().await?;
         }
         self.event_bytes = 0;
         Ok(std::mem::take(&mut self.changed))

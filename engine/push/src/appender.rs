@@ -1,7 +1,8 @@
-//! Appends pushed records to a shard's log, and tells when they are in its file.
+//! Appends pushed records to a shard's WAL, and reports when they have been written to disk.
 //!
-//! A sender repeats a request whose answer was lost, or which another shard has refused. Its
-//! records are not appended twice, because a receiver may refuse the copies as out of order.
+//! A sender repeats a request if the response was lost, or if another shard refused its part. The
+//! records of such a request are not appended twice, because a receiver may refuse the copies as
+//! out of order.
 
 use crate::{Backlogs, Refusal};
 use ahash::AHashMap;
@@ -11,63 +12,72 @@ use ringscrape_wal::scrape::{Position, Scrape};
 use std::collections::VecDeque;
 use std::sync::{Arc, Weak};
 
-/// About this many samples are appended between two looks at the shard's scrapes.
-const TURN_SAMPLES: usize = 4_096;
-/// The work for a record in samples, and the bytes of labels that are as much work as one.
-const SAMPLE_BYTES: usize = 256;
-const RECORD_SAMPLES: usize = 32;
-/// The pause between two segments that are closed because a push is refused.
-const CLOSE_MS: u64 = 60_000;
-/// A request is remembered for at least this long, or for this many later ones.
-const REMEMBERED_MS: u64 = 150_000;
-const REMEMBERED_MAX: usize = 28_000;
+/// About this many samples are appended in one call, before the shard attends to its scrapes again.
+const SAMPLES_PER_TURN: usize = 4_096;
+/// This many bytes of labels or histograms are as much work to append as one sample.
+const BYTES_PER_WORK_UNIT: usize = 256;
+/// The fixed work of appending a record, in samples.
+const WORK_PER_RECORD: usize = 32;
+/// The shortest time between two segment closings that refused pushes trigger.
+const SEGMENT_CLOSE_INTERVAL_MS: u64 = 60_000;
+/// For detecting repeats, a request is remembered for at least this long, unless
+/// `DEDUP_REQUESTS_MAX` later requests arrive first.
+const DEDUP_WINDOW_MS: u64 = 150_000;
+const DEDUP_REQUESTS_MAX: usize = 28_000;
 
-/// What one shard gets of a request.
+/// The records of one request that belong to one shard.
 #[derive(Debug, Default)]
 pub struct Part {
     /// The hash of the request.
-    pub(crate) id: u128,
+    pub(crate) request_hash: u128,
     pub(crate) records: Vec<Arc<Scrape>>,
-    /// How many of them have samples. The others have metadata, which is repeated on purpose.
-    pub(crate) with_samples: usize,
+    /// The number of records with samples, which come first. The rest hold metadata, and are
+    /// appended again even for a repeated request.
+    pub(crate) sample_record_count: usize,
 }
 
-/// One shard's pushes. `T` is the way to answer one.
+/// Appends one shard's pushes to its WAL. `T` is the handle through which a push gets its response.
 #[derive(Debug)]
 pub struct Appender<T> {
     awaits_sync: bool,
     is_stopped: bool,
     queued: VecDeque<(Part, T)>,
-    /// Each with the position that the file must reach.
-    waiting: VecDeque<(Position, T)>,
-    /// The log's counts of failed writes, and of those that may have cost records.
-    faults: u64,
-    losses: u64,
-    /// For the newer and the older requests, how many records have been appended.
-    appended: [AHashMap<u128, usize>; 2],
-    turned_ms: i64,
-    /// When a refusal has last closed a segment.
-    closed_ms: i64,
-    /// The targets for which the log keeps state, and their number after the last sweep.
+    /// The appended pushes that await their write, each with the position that the WAL's file must
+    /// reach.
+    awaiting_write: VecDeque<(Position, T)>,
+    /// The WAL's count of write failures, as last seen.
+    write_failures: u64,
+    /// The WAL's count of those failures that may have lost records, as last seen.
+    lossy_failures: u64,
+    /// How many records of each recent request have been appended, by request hash. There are two
+    /// generations, the newer one first.
+    appended_counts: [AHashMap<u128, usize>; 2],
+    /// When the generations of `appended_counts` were last rotated.
+    rotated_ms: i64,
+    /// When a refused push last caused the open segment to be closed.
+    segment_closed_ms: i64,
+    /// The push targets for which the WAL keeps state.
     targets: AHashMap<Id, Weak<Target>>,
-    targets_swept: usize,
+    /// The length of `targets` after the last sweep.
+    targets_after_sweep: usize,
 }
 
 impl<T> Appender<T> {
-    /// If it `awaits_sync`, a push is acknowledged only once it would survive a power cut.
+    /// Creates an appender. If `awaits_sync` is set, a push is acknowledged only once it would
+    /// survive a power cut.
     pub fn new(awaits_sync: bool) -> Self {
         Self {
             awaits_sync,
             is_stopped: false,
             queued: VecDeque::new(),
-            waiting: VecDeque::new(),
-            faults: 0,
-            losses: 0,
-            appended: Default::default(),
-            turned_ms: 0,
-            closed_ms: 0,
+            awaiting_write: VecDeque::new(),
+            write_failures: 0,
+            lossy_failures: 0,
+            appended_counts: Default::default(),
+            rotated_ms: 0,
+            segment_closed_ms: 0,
             targets: AHashMap::new(),
-            targets_swept: 0,
+            targets_after_sweep: 0,
         }
     }
 
@@ -76,7 +86,7 @@ impl<T> Appender<T> {
         self.queued.push_back((part, reply));
     }
 
-    /// Refuses all that is not appended yet.
+    /// Makes `advance` refuse every push that has not been appended yet.
     pub fn stop(&mut self) {
         self.is_stopped = true;
     }
@@ -86,9 +96,9 @@ impl<T> Appender<T> {
         !self.queued.is_empty()
     }
 
-    /// Whether a sender waits for the log's next write.
+    /// Whether a sender waits for the WAL's next write.
     pub fn is_waiting(&self) -> bool {
-        !self.waiting.is_empty()
+        !self.awaiting_write.is_empty()
     }
 
     /// Whether samples were pushed lately.
@@ -96,122 +106,140 @@ impl<T> Appender<T> {
         !self.targets.is_empty()
     }
 
-    /// Appends some records.
+    /// Appends queued records, up to the work limit of one turn. Calls `response` for the pushes
+    /// that are refused or already written.
     pub fn advance(
         &mut self,
-        log: &mut ShardLog,
+        wal: &mut ShardLog,
         backlogs: &Backlogs<'_>,
         now_ms: i64,
-        mut answer: impl FnMut(T, Result<(), Refusal>),
+        mut response: impl FnMut(T, Result<(), Refusal>),
     ) {
         let mut work = 0;
-        while work < TURN_SAMPLES
+        while work < SAMPLES_PER_TURN
             && let Some((part, reply)) = self.queued.pop_front()
         {
-            self.settle(log, &mut answer);
-            let mut done = self.recall(part.id, now_ms);
-            let admitted = self.admit(log, &part.records[0], backlogs, now_ms);
-            let may_go_on =
-                |done, work| admitted.is_ok() && (work < TURN_SAMPLES || done >= part.with_samples);
+            self.respond_to_written(wal, &mut response);
+            let mut done = self.already_appended(part.request_hash, now_ms);
+            let admitted = self.admit(wal, &part.records[0], backlogs, now_ms);
+            let may_go_on = |done, work| {
+                admitted.is_ok() && (work < SAMPLES_PER_TURN || done >= part.sample_record_count)
+            };
             while let Some(record) = part.records.get(done).filter(|_| may_go_on(done, work)) {
                 let target = &record.target;
                 self.targets
                     .entry(target.id)
                     .or_insert_with(|| Arc::downgrade(target));
-                log.append(record.clone(), now_ms);
-                (done, work) = (done + 1, work + work_for(record));
+                wal.append(record.clone(), now_ms);
+                done += 1;
+                work += work_for(record);
             }
             if done > 0 {
-                self.appended[0].insert(part.id, done.min(part.with_samples));
+                self.appended_counts[0]
+                    .insert(part.request_hash, done.min(part.sample_record_count));
             }
             match admitted {
                 Ok(()) if done < part.records.len() => self.queued.push_front((part, reply)),
-                Ok(()) => self.waiting.push_back((log.queued_end(), reply)),
-                Err(refusal) => answer(reply, Err(refusal)),
+                Ok(()) => self.awaiting_write.push_back((wal.queued_end(), reply)),
+                Err(refusal) => response(reply, Err(refusal)),
             }
         }
-        if self.targets.len() > self.targets_swept + self.targets_swept / 4 {
-            self.sweep(log);
+        if self.targets.len() > self.targets_after_sweep + self.targets_after_sweep / 4 {
+            self.sweep(wal);
         }
     }
 
-    /// Answers the pushes whose write has ended.
-    pub fn settle(&mut self, log: &ShardLog, mut answer: impl FnMut(T, Result<(), Refusal>)) {
-        let stats = log.stats();
+    /// Responds to the pushes whose write has completed or failed.
+    pub fn respond_to_written(
+        &mut self,
+        wal: &ShardLog,
+        mut response: impl FnMut(T, Result<(), Refusal>),
+    ) {
+        let stats = wal.stats();
         let losses = stats.failures_sync + stats.samples_dropped_not_durable;
-        if std::mem::replace(&mut self.losses, losses) != losses {
-            self.appended = Default::default();
+        if std::mem::replace(&mut self.lossy_failures, losses) != losses {
+            self.appended_counts = Default::default();
         }
-        // After a failure, the end of the file says nothing about the records before it.
+        // After a failure, the file's end position does not prove that the records before it were
+        // written.
         let faults = losses
             + stats.failures_no_space
             + stats.failures_io
             + stats.failures_slow
             + stats.records_not_durable;
-        if std::mem::replace(&mut self.faults, faults) != faults || log.suspended() {
-            (self.waiting.drain(..)).for_each(|(_, reply)| answer(reply, Err(Refusal::Disk)));
+        if std::mem::replace(&mut self.write_failures, faults) != faults || wal.suspended() {
+            self.awaiting_write
+                .drain(..)
+                .for_each(|(_, reply)| response(reply, Err(Refusal::Disk)));
         }
         let end = if self.awaits_sync {
-            log.synced_end()
+            wal.synced_end()
         } else {
-            log.written_end()
+            wal.written_end()
         };
-        while let Some((_, reply)) = self.waiting.pop_front_if(|(own, _)| *own <= end) {
-            answer(reply, Ok(()));
+        while let Some((_, reply)) = self
+            .awaiting_write
+            .pop_front_if(|(position, _)| *position <= end)
+        {
+            response(reply, Ok(()));
         }
     }
 
-    /// Frees what the log keeps for sources that no longer push.
-    pub fn sweep(&mut self, log: &mut ShardLog) {
+    /// Frees what the WAL keeps for sources that no longer push.
+    pub fn sweep(&mut self, wal: &mut ShardLog) {
         for (id, _) in self
             .targets
             .extract_if(|_, target| target.strong_count() == 0)
         {
-            log.forget_target(id);
+            wal.forget_target(id);
         }
-        self.targets_swept = self.targets.len();
+        self.targets_after_sweep = self.targets.len();
     }
 
     /// How many records of a request have been appended before.
-    fn recall(&mut self, id: u128, now_ms: i64) -> usize {
-        let periods = now_ms.abs_diff(self.turned_ms) / REMEMBERED_MS;
-        let [newer, older] = &mut self.appended;
+    fn already_appended(&mut self, id: u128, now_ms: i64) -> usize {
+        let periods = now_ms.abs_diff(self.rotated_ms) / DEDUP_WINDOW_MS;
+        let [newer, older] = &mut self.appended_counts;
         if periods > 2 {
             (*newer, *older) = Default::default();
         }
         let done = newer.get(&id).or(older.get(&id)).copied();
-        if periods > 0 || newer.len() >= REMEMBERED_MAX {
-            (*older, self.turned_ms) = (std::mem::take(newer), now_ms);
+        if periods > 0 || newer.len() >= DEDUP_REQUESTS_MAX {
+            *older = std::mem::take(newer);
+            self.rotated_ms = now_ms;
         }
         done.unwrap_or(0)
     }
 
     fn admit(
         &mut self,
-        log: &mut ShardLog,
+        wal: &mut ShardLog,
         record: &Scrape,
         backlogs: &Backlogs<'_>,
         now_ms: i64,
     ) -> Result<(), Refusal> {
-        if self.is_stopped || !log.adopted() {
+        if self.is_stopped || !wal.adopted() {
             return Err(Refusal::NotReady);
-        } else if log.suspended() || log.is_stalled() {
+        } else if wal.suspended() || wal.is_stalled() {
             return Err(Refusal::Disk);
         }
-        let refusal = backlogs.refusal(log, record, now_ms);
-        if refusal.is_some() && now_ms.abs_diff(self.closed_ms) >= CLOSE_MS {
-            // Most of the open segment may be sent already, but only a closed one is deleted.
-            log.close();
-            self.closed_ms = now_ms;
+        let refusal = backlogs.refusal(wal, record, now_ms);
+        if refusal.is_some() && now_ms.abs_diff(self.segment_closed_ms) >= SEGMENT_CLOSE_INTERVAL_MS
+        {
+            // Only closed segments are deleted. So close the open one, most of which may have been
+            // sent already.
+            wal.close();
+            self.segment_closed_ms = now_ms;
         }
         refusal.map_or(Ok(()), Err)
     }
 }
 
-/// The first block tells whether labels are unusually long.
+/// Estimates the work of appending a record, in samples. Only the first block is checked for
+/// unusually long labels.
 fn work_for(record: &Scrape) -> usize {
     let histograms = record.sides.iter().flat_map(|sides| &sides.histograms);
     let labels = record.layout.runs[0].block.labels.memory_bytes();
-    let bytes = histograms.fold(labels, |sum, one| sum + one.bytes.len());
-    RECORD_SAMPLES + record.values.len() + bytes / SAMPLE_BYTES
+    let bytes = histograms.fold(labels, |sum, bytes| sum + bytes.bytes.len());
+    WORK_PER_RECORD + record.values.len() + bytes / BYTES_PER_WORK_UNIT
 }

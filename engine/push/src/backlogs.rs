@@ -1,7 +1,9 @@
-//! Decides whether the backlogs before a push leave room for it.
+//! Decides whether a push must be refused because the endpoints' backlogs are near a retention
+//! limit.
 //!
-//! One endpoint that can take the push is enough, and only what its tenant waits for counts. The
-//! rest is left to retention, as with scrapes, so that no sender or receiver can stop the others.
+//! A push is accepted if any one endpoint can take it, and only the backlog of the push's tenant
+//! counts. Other backlogs are left to retention, as with scrapes, so that no sender or receiver can
+//! block the others.
 
 use crate::Refusal;
 use ringscrape_wal::caps::{Cap, CapUse, WARN_RATIO};
@@ -9,45 +11,48 @@ use ringscrape_wal::definition::Target;
 use ringscrape_wal::log::ShardLog;
 use ringscrape_wal::scrape::{Position, Scrape};
 
-/// Pushes leave the rest of a size limit to scrapes, which cannot be retried.
+/// Pushes are refused above this fraction of a size limit. The rest is reserved for scrapes, which
+/// cannot be retried.
 const BYTES_RATIO_MAX: f64 = 0.5;
 
-/// What a shard knows of its backlogs, beyond what its log does.
+/// What a shard knows of its backlogs, beyond what its WAL does.
 pub struct Backlogs<'a> {
-    /// The part of the size limit that other nodes' logs take.
+    /// The bytes of adopted WALs of other nodes, which count towards the size limit.
     pub adopted_bytes: u64,
-    /// Where the backlog begins that a target's next record would wait for at an endpoint. `None`
-    /// stands for the endpoint's cursor.
-    pub start_of: &'a dyn Fn(&str, &Target) -> Option<Position>,
+    /// Given an endpoint and a target, returns the start of the backlog that the target's next
+    /// record would queue behind. `None` stands for the endpoint's cursor.
+    pub backlog_start: &'a dyn Fn(&str, &Target) -> Option<Position>,
 }
 
 impl Backlogs<'_> {
-    /// Why no endpoint can take the push that has this record.
-    pub(crate) fn refusal(&self, log: &ShardLog, record: &Scrape, now_ms: i64) -> Option<Refusal> {
+    /// Returns the reason for refusing the push that contains `record`, or `None` if some endpoint
+    /// can take it.
+    pub(crate) fn refusal(&self, wal: &ShardLog, record: &Scrape, now_ms: i64) -> Option<Refusal> {
         let share_of = |max: u64| self.adopted_bytes as f64 / max as f64;
-        let left = 1.0 - log.retention_bytes().map_or(0.0, share_of).min(1.0);
-        let uses = log.cap_uses(now_ms);
+        let left = 1.0 - wal.retention_bytes().map_or(0.0, share_of).min(1.0);
+        let uses = wal.cap_uses(now_ms);
         let refusal_of = |used: &CapUse| {
             let (ratio_max, limit) = match used.cap {
                 Cap::Bytes => (BYTES_RATIO_MAX * left, "--storage.retention-bytes"),
                 Cap::EndpointBytes => (BYTES_RATIO_MAX, "its `max_disk_usage`"),
                 Cap::Age => (WARN_RATIO, "--storage.retention-hours"),
-                // Samples grow just as old while their sender keeps them.
+                // Refusing would not help, because samples age just as fast while their sender
+                // keeps them.
                 Cap::EndpointAge => return None,
             };
             let is_near = used.ratio > ratio_max
-                && (self.start_of)(&used.endpoint, &record.target)
-                    .is_none_or(|from| log.cap_ratio_from(used, from, now_ms) > ratio_max);
+                && (self.backlog_start)(&used.endpoint, &record.target)
+                    .is_none_or(|from| wal.cap_ratio_from(used, from, now_ms) > ratio_max);
             is_near.then(|| Refusal::Retention {
                 endpoint: used.endpoint.clone(),
                 limit,
             })
         };
-        let endpoints = log.cursors().holding().map(|cursor| &cursor.endpoint);
+        let endpoints = wal.cursors().holding().map(|cursor| &cursor.endpoint);
         let mut first = None;
-        for endpoint in endpoints.filter(|one| record.route.has(one)) {
-            let mut own = uses.iter().filter(|used| used.endpoint == *endpoint);
-            first.get_or_insert(own.find_map(refusal_of)?);
+        for endpoint in endpoints.filter(|endpoint| record.route.has(endpoint)) {
+            let mut endpoint_uses = uses.iter().filter(|used| used.endpoint == *endpoint);
+            first.get_or_insert(endpoint_uses.find_map(refusal_of)?);
         }
         first
     }

@@ -1,32 +1,33 @@
-//! Decodes the series of remote write 1.0 and 2.0 into one form.
+//! Decodes the series of remote write 1.0 and 2.0 into a common representation.
 //!
 //! Source: Prometheus' `prompb/types.proto` and `prompb/io/prometheus/write/v2/types.proto`.
 
 use crate::Refusal;
-use crate::histogram::Shape;
+use crate::histogram::HistogramSummary;
 use crate::labels::{self, Labels};
 use ringscrape_exposition::protobuf::{Fields, Malformed, Value, get_varint};
 use ringscrape_wal::scrape::Exemplar;
 
 /// The most series, samples, exemplars, metadata entries or symbols in a request.
 const ITEMS_MAX: usize = 1_000_000;
-const TOO_MANY: Refusal = Refusal::TooLarge("a million samples, series or symbols");
-/// The most text that a request may stand for, by the references of 2.0 or by labels that serve
-/// several samples. The queues may have to repeat all of it.
+const TOO_MANY_ITEMS: Refusal = Refusal::TooLarge("a million samples, series or symbols");
+/// The most bytes of text that a request may expand to, when 2.0's symbol references are resolved
+/// and labels are counted once for each sample. The endpoints' queues may have to send all of it.
 const EXPANDED_BYTES_MAX: usize = 128 << 20;
 const HISTOGRAM_BYTES_MAX: usize = 256 << 10;
 /// An estimate of what a sample takes in memory until it is written.
 const SAMPLE_BYTES: usize = 80;
-/// The same for an exemplar, and for each of its labels besides the text.
+/// An estimate of the memory of an exemplar, and of each of its labels in addition to the label's
+/// text.
 const EXEMPLAR_BYTES: usize = 96;
 
 #[derive(Debug, Default)]
 pub(crate) struct Sample {
     pub(crate) value: f64,
     pub(crate) timestamp_ms: i64,
-    /// 0 if it is unknown.
+    /// The start timestamp, or 0 if it is unknown.
     pub(crate) start_ms: i64,
-    /// As in `OptionalColumns::histograms`.
+    /// An encoded native histogram, in the format of `OptionalColumns::histograms`.
     pub(crate) histogram: Option<Box<[u8]>>,
 }
 
@@ -44,14 +45,15 @@ pub(crate) struct Metadata<'a> {
     pub(crate) unit: &'a [u8],
 }
 
-/// What a series has besides its labels. The buffers serve all series of a request.
+/// Everything in a decoded series except its labels. The buffers are reused for all series of a
+/// request.
 #[derive(Debug, Default)]
-pub(crate) struct Series<'a> {
+pub(crate) struct DecodedSeries<'a> {
     pub(crate) samples: Vec<Sample>,
     pub(crate) exemplars: Vec<Exemplar>,
-    /// Only 2.0 has it.
+    /// Only remote write 2.0 sends metadata with a series.
     pub(crate) metadata: Option<Metadata<'a>>,
-    /// The invalid histograms, which are not among the samples, each with what is wrong.
+    /// The reason for each invalid sample, which is left out of `samples`.
     pub(crate) invalid: Vec<&'static str>,
     /// Whether a label follows a sample or an exemplar.
     pub(crate) is_interleaved: bool,
@@ -59,9 +61,9 @@ pub(crate) struct Series<'a> {
 
 /// The memory that a request may still take.
 #[derive(Debug)]
-pub(crate) struct Room(pub(crate) usize);
+pub(crate) struct MemoryLeft(pub(crate) usize);
 
-impl Room {
+impl MemoryLeft {
     #[inline]
     pub(crate) fn take(&mut self, bytes: usize) -> Result<(), Refusal> {
         if bytes > self.0 {
@@ -72,63 +74,70 @@ impl Room {
     }
 }
 
+/// Receives the series and metadata of a request as they are decoded.
 pub(crate) trait Visitor {
-    /// Takes the sample if `labels` are known to be the whole labels of the series that is expected
-    /// next. They need no parsing then. Returns the memory that this has taken.
-    fn expected(&mut self, labels: &[u8], sample: Sample) -> Option<usize>;
+    /// The fast path: takes the sample if `labels` are byte for byte those of the series that is
+    /// expected next, so that they need no parsing. Returns the memory used, or `None` if the
+    /// series is another one.
+    fn try_predicted_series(&mut self, labels: &[u8], sample: Sample) -> Option<usize>;
 
-    /// `labels` is a message whose field 1 has the labels, in any order.
+    /// Takes any series. `labels` is a protobuf message whose field 1 has the labels, in any order.
     fn series(
         &mut self,
         labels: &[u8],
-        series: &mut Series<'_>,
-        room: &mut Room,
+        series: &mut DecodedSeries<'_>,
+        memory_left: &mut MemoryLeft,
     ) -> Result<(), Refusal>;
 
-    /// Takes the metadata of 1.0, which belongs to no series.
+    /// Takes a metadata entry of remote write 1.0, which is sent separately from the series.
     fn family(
         &mut self,
         name: &[u8],
         metadata: Metadata<'_>,
-        room: &mut Room,
+        memory_left: &mut MemoryLeft,
     ) -> Result<(), Refusal>;
 }
 
 pub(crate) fn decode(
     body: &[u8],
     is_v2: bool,
-    room: Room,
+    memory_left: MemoryLeft,
     visitor: &mut impl Visitor,
 ) -> Result<(), Refusal> {
     let mut decoder = Decoder {
-        series: Series::default(),
+        series: DecodedSeries::default(),
         symbols: Vec::new(),
         items: 0,
         expanded_bytes: 0,
-        room,
+        memory_left,
     };
     if is_v2 {
         decoder.read_symbols(body)?;
     }
-    let (mut expanded, mut number) = (Vec::new(), 0);
+    let mut expanded = Vec::new();
+    let mut number = 0;
     for field in Fields::new(body) {
         let field = field?;
         if let (false, (1, Value::Bytes(series))) = (is_v2, field)
-            && let Some((labels, sample)) = last_float(series)
-            && let Some(bytes) = visitor.expected(labels, sample)
+            && let Some((labels, sample)) = split_last_float(series)
+            && let Some(bytes) = visitor.try_predicted_series(labels, sample)
         {
-            decoder.count(SAMPLE_BYTES + bytes)?;
+            decoder.count_item(SAMPLE_BYTES + bytes)?;
             number += 1;
             continue;
         }
         let done = match (is_v2, field) {
-            (false, (1, series)) => (decoder.series_v1(series))
-                .and_then(|labels| visitor.series(labels, &mut decoder.series, &mut decoder.room)),
-            (true, (5, series)) => (decoder.series_v2(series, &mut expanded))
-                .and_then(|()| visitor.series(&expanded, &mut decoder.series, &mut decoder.room)),
-            (false, (3, family)) => family_v1(family)
-                .and_then(|(name, metadata)| visitor.family(name, metadata, &mut decoder.room)),
-            // Skipping these would acknowledge samples that nobody has read.
+            (false, (1, series)) => decoder.series_v1(series).and_then(|labels| {
+                visitor.series(labels, &mut decoder.series, &mut decoder.memory_left)
+            }),
+            (true, (5, series)) => decoder.series_v2(series, &mut expanded).and_then(|()| {
+                visitor.series(&expanded, &mut decoder.series, &mut decoder.memory_left)
+            }),
+            (false, (3, family)) => family_v1(family).and_then(|(name, metadata)| {
+                visitor.family(name, metadata, &mut decoder.memory_left)
+            }),
+            // These fields hold the other version's series. Skipping them would acknowledge samples
+            // that were never read.
             (false, (5, Value::Bytes(_))) | (true, (1, Value::Bytes(_))) => {
                 let text = "the body is of the other version of remote write: correct Content-Type";
                 return Err(Refusal::Malformed(text.into()));
@@ -140,7 +149,7 @@ pub(crate) fn decode(
             Err(Refusal::Malformed(text)) => {
                 return Err(Refusal::Malformed(format!("series {number}: {text}")));
             }
-            _ if number > ITEMS_MAX => return Err(TOO_MANY),
+            _ if number > ITEMS_MAX => return Err(TOO_MANY_ITEMS),
             done => done?,
         }
     }
@@ -148,18 +157,18 @@ pub(crate) fn decode(
 }
 
 struct Decoder<'a> {
-    series: Series<'a>,
+    series: DecodedSeries<'a>,
     symbols: Vec<&'a [u8]>,
     items: usize,
     expanded_bytes: usize,
-    room: Room,
+    memory_left: MemoryLeft,
 }
 
 impl<'a> Decoder<'a> {
     fn read_symbols(&mut self, body: &'a [u8]) -> Result<(), Refusal> {
         for field in Fields::new(body) {
             match field? {
-                _ if self.symbols.len() > ITEMS_MAX => return Err(TOO_MANY),
+                _ if self.symbols.len() > ITEMS_MAX => return Err(TOO_MANY_ITEMS),
                 (4, symbol) => self.symbols.push(symbol.bytes()?),
                 _ => {}
             }
@@ -167,38 +176,40 @@ impl<'a> Decoder<'a> {
         Ok(())
     }
 
-    /// Returns the message up to the end of its last label.
+    /// Decodes a series of 1.0 into `self.series`. Returns the encoded message up to the end of its
+    /// last label.
     #[inline]
     fn series_v1(&mut self, message: Value<'a>) -> Result<&'a [u8], Refusal> {
         let message = message.bytes()?;
-        let (mut fields, mut rest_len) = (Fields::new(message), message.len());
+        let mut fields = Fields::new(message);
+        let mut rest_len = message.len();
         let items = self.items;
-        self.begin();
+        self.begin_series();
         while let Some(field) = fields.next() {
             match field? {
                 (1, _) => {
                     self.series.is_interleaved = self.items > items;
                     rest_len = fields.rest().len();
                 }
-                (2, sample) => self.add(float(sample.bytes()?)?)?,
+                (2, sample) => self.add(decode_float_sample(sample.bytes()?)?)?,
                 (3, exemplar) => self.add_exemplar(exemplar.bytes()?, exemplar.bytes()?)?,
                 (4, sample) => self.add_histogram(sample.bytes()?)?,
                 _ => {}
             }
         }
-        self.count_repeated(message.len() - rest_len)?;
+        self.count_repeated_labels(message.len() - rest_len)?;
         Ok(&message[..message.len() - rest_len])
     }
 
     fn series_v2(&mut self, message: Value<'a>, labels: &mut Vec<u8>) -> Result<(), Refusal> {
-        self.begin();
+        self.begin_series();
         let mut created_ms = 0;
         for field in Fields::new(message.bytes()?) {
             match field? {
-                (2, sample) => self.add(float(sample.bytes()?)?)?,
+                (2, sample) => self.add(decode_float_sample(sample.bytes()?)?)?,
                 (3, sample) => self.add_histogram(sample.bytes()?)?,
                 (4, exemplar) => {
-                    self.expand(exemplar.bytes()?, labels)?;
+                    self.expand_labels(exemplar.bytes()?, labels)?;
                     self.add_exemplar(exemplar.bytes()?, labels)?;
                 }
                 (5, metadata) => self.series.metadata = self.metadata(metadata.bytes()?)?,
@@ -211,16 +222,16 @@ impl<'a> Decoder<'a> {
             .series
             .samples
             .iter_mut()
-            .filter(|one| one.start_ms == 0)
+            .filter(|sample| sample.start_ms == 0)
         {
             sample.start_ms = created_ms;
         }
-        self.expand(message.bytes()?, labels)?;
-        self.count_repeated(labels.len())
+        self.expand_labels(message.bytes()?, labels)?;
+        self.count_repeated_labels(labels.len())
     }
 
     #[inline]
-    fn begin(&mut self) {
+    fn begin_series(&mut self) {
         self.series.samples.clear();
         self.series.exemplars.clear();
         self.series.invalid.clear();
@@ -228,30 +239,32 @@ impl<'a> Decoder<'a> {
     }
 
     #[inline]
-    fn count(&mut self, bytes: usize) -> Result<(), Refusal> {
+    fn count_item(&mut self, bytes: usize) -> Result<(), Refusal> {
         self.items += 1;
         match self.items > ITEMS_MAX {
-            true => Err(TOO_MANY),
-            false => self.room.take(bytes),
+            true => Err(TOO_MANY_ITEMS),
+            false => self.memory_left.take(bytes),
         }
     }
 
     #[inline]
     fn add(&mut self, sample: Sample) -> Result<(), Refusal> {
-        self.count(SAMPLE_BYTES + 3 * sample.histogram_bytes())?;
+        self.count_item(SAMPLE_BYTES + 3 * sample.histogram_bytes())?;
         self.series.samples.push(sample);
         Ok(())
     }
 
-    /// Checks the wire form of each field too, because a receiver refuses the whole of a request
-    /// that it cannot decode.
+    /// Validates and adds a native histogram. The wire type of each field is checked too, because a
+    /// receiver refuses a whole request if it cannot decode one histogram.
     fn add_histogram(&mut self, message: &[u8]) -> Result<(), Refusal> {
         if message.len() > HISTOGRAM_BYTES_MAX {
-            return self.leave_out("has a histogram of more than 256 KiB");
+            return self.skip_invalid("has a histogram of more than 256 KiB");
         }
-        let (mut sample, mut shape) = (Sample::default(), Shape::default());
+        let mut sample = Sample::default();
+        let mut shape = HistogramSummary::default();
         let mut kept = Vec::with_capacity(message.len());
-        let (mut fields, mut rest) = (Fields::new(message), message);
+        let mut fields = Fields::new(message);
+        let mut rest = message;
         while let Some(field) = fields.next() {
             match field? {
                 (15, time) => sample.timestamp_ms = time.varint()? as i64,
@@ -266,19 +279,19 @@ impl<'a> Decoder<'a> {
         }
         sample.histogram = Some(kept.into());
         match shape.problem() {
-            Some(problem) => self.leave_out(problem),
+            Some(problem) => self.skip_invalid(problem),
             None => self.add(sample),
         }
     }
 
-    fn leave_out(&mut self, problem: &'static str) -> Result<(), Refusal> {
+    fn skip_invalid(&mut self, problem: &'static str) -> Result<(), Refusal> {
         self.series.invalid.push(problem);
-        self.count(SAMPLE_BYTES)
+        self.count_item(SAMPLE_BYTES)
     }
 
     fn add_exemplar(&mut self, message: &[u8], encoded: &[u8]) -> Result<(), Refusal> {
         let Labels(pairs) = Labels::read(encoded)?;
-        self.count(EXEMPLAR_BYTES * (1 + pairs.len()) + 3 * encoded.len())?;
+        self.count_item(EXEMPLAR_BYTES * (1 + pairs.len()) + 3 * encoded.len())?;
         let texts = pairs
             .iter()
             .map(|label| (labels::text(label.0), labels::text(label.1)));
@@ -309,17 +322,18 @@ impl<'a> Decoder<'a> {
                 _ => {}
             }
         }
-        Ok(Some(metadata).filter(|own| *own != Metadata::default()))
+        Ok(Some(metadata).filter(|metadata| *metadata != Metadata::default()))
     }
 
-    /// Writes the labels to which field 1 of a message refers.
-    fn expand(&mut self, message: &[u8], out: &mut Vec<u8>) -> Result<(), Refusal> {
+    /// Resolves the symbol references in field 1 of a 2.0 message, and writes the labels to `out`
+    /// in the encoding of 1.0.
+    fn expand_labels(&mut self, message: &[u8], out: &mut Vec<u8>) -> Result<(), Refusal> {
         let mut name = None;
         out.clear();
         let mut add = |reference| {
             let symbol = self.symbol(reference)?;
             match name.take() {
-                Some(_) if out.len() > self.room.0 => return Err(Refusal::Memory),
+                Some(_) if out.len() > self.memory_left.0 => return Err(Refusal::Memory),
                 Some(name) => labels::put(out, (name, symbol)),
                 None => name = Some(symbol),
             }
@@ -354,8 +368,9 @@ impl<'a> Decoder<'a> {
         self.count_expanded(symbol.len()).map(|()| symbol)
     }
 
-    /// Counts the labels of the present series for each of its further samples.
-    fn count_repeated(&mut self, label_bytes: usize) -> Result<(), Refusal> {
+    /// Counts the current series' labels towards the expanded size once for each sample after the
+    /// first.
+    fn count_repeated_labels(&mut self, label_bytes: usize) -> Result<(), Refusal> {
         self.count_expanded(label_bytes * self.series.samples.len().saturating_sub(1))
     }
 
@@ -371,10 +386,11 @@ impl<'a> Decoder<'a> {
     }
 }
 
-/// Splits off what looks like one float at the end of a series. Between 1971 and 2109 its timestamp
-/// has six bytes, and a value of 0 may be left out.
+/// The fast path for a series that seems to end with one float sample: returns the bytes before the
+/// sample, and the sample. It relies on timestamps between 1971 and 2109 taking six bytes, and
+/// allows for a value of 0 being omitted.
 #[inline(always)]
-fn last_float(series: &[u8]) -> Option<(&[u8], Sample)> {
+fn split_last_float(series: &[u8]) -> Option<(&[u8], Sample)> {
     let (rest, &[0x10, a, b, c, d, e, f @ ..0x80]) = series.split_last_chunk()? else {
         return None;
     };
@@ -393,7 +409,7 @@ fn last_float(series: &[u8]) -> Option<(&[u8], Sample)> {
 }
 
 #[inline]
-fn float(message: &[u8]) -> Result<Sample, Malformed> {
+fn decode_float_sample(message: &[u8]) -> Result<Sample, Malformed> {
     let mut sample = Sample::default();
     for field in Fields::new(message) {
         match field? {
@@ -407,7 +423,8 @@ fn float(message: &[u8]) -> Result<Sample, Malformed> {
 }
 
 fn family_v1(message: Value<'_>) -> Result<(&[u8], Metadata<'_>), Refusal> {
-    let (mut name, mut metadata) = (&[][..], Metadata::default());
+    let mut name = &[][..];
+    let mut metadata = Metadata::default();
     for field in Fields::new(message.bytes()?) {
         match field? {
             (1, kind) => metadata.kind = kind.varint()?,

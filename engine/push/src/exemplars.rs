@@ -1,6 +1,6 @@
-//! Keeps an exemplar that has come without a sample until its series has the next one.
+//! Holds an exemplar that arrived without a sample, until the next sample of its series arrives.
 //!
-//! The log stores exemplars only with samples, and Prometheus may end a request between the two.
+//! The WAL stores exemplars only with samples, and Prometheus may end a request between the two.
 
 use crate::table::SeriesHash;
 use ahash::AHashMap;
@@ -11,7 +11,8 @@ const BYTES_MAX: usize = 16 << 20;
 const PER_SERIES_MAX: usize = 64;
 const WAIT_MS_MAX: u64 = 5 * 60_000;
 
-/// One try of a request. A sender repeats the same body until it is written or refused for good.
+/// One attempt to send a request. A sender repeats the same body until it is written or permanently
+/// refused.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Attempt {
     pub(crate) body_hash: u128,
@@ -20,18 +21,19 @@ pub(crate) struct Attempt {
 }
 
 #[derive(Debug, Default)]
-pub(crate) struct Waiting {
-    by_series: AHashMap<SeriesHash, OfSeries>,
+pub(crate) struct PendingExemplars {
+    by_series: AHashMap<SeriesHash, SeriesExemplars>,
     bytes: usize,
     pub(crate) dropped: u64,
 }
 
 #[derive(Debug, Default)]
-struct OfSeries {
-    all: Vec<Exemplar>,
+struct SeriesExemplars {
+    exemplars: Vec<Exemplar>,
     touched_ms: i64,
-    /// They stay until their series is in another request, because this one may get a 503.
-    taken_by: Option<Attempt>,
+    /// The attempt to whose sample the exemplars were attached. They are kept until the series
+    /// appears in a different request, because that attempt may get a 503 and be repeated.
+    attached_to: Option<Attempt>,
 }
 
 fn bytes_of(exemplar: &Exemplar) -> usize {
@@ -41,7 +43,7 @@ fn bytes_of(exemplar: &Exemplar) -> usize {
     })
 }
 
-impl Waiting {
+impl PendingExemplars {
     #[inline]
     pub(crate) fn is_empty(&self) -> bool {
         self.bytes == 0
@@ -49,41 +51,58 @@ impl Waiting {
 
     pub(crate) fn add(&mut self, series: SeriesHash, exemplar: Exemplar, attempt: Attempt) {
         self.forget_written(series, attempt);
-        let own = self.by_series.get(&series).map_or(&[][..], |own| &own.all);
-        if own.contains(&exemplar) {
+        let pending = self
+            .by_series
+            .get(&series)
+            .map_or(&[][..], |series| &series.exemplars);
+        if pending.contains(&exemplar) {
             return;
-        } else if self.bytes + bytes_of(&exemplar) > BYTES_MAX || own.len() == PER_SERIES_MAX {
+        } else if self.bytes + bytes_of(&exemplar) > BYTES_MAX || pending.len() == PER_SERIES_MAX {
             return self.dropped += 1;
         }
         self.bytes += bytes_of(&exemplar);
-        let own = self.by_series.entry(series).or_default();
-        own.touched_ms = attempt.at_ms;
-        own.all.push(exemplar);
+        let pending = self.by_series.entry(series).or_default();
+        pending.touched_ms = attempt.at_ms;
+        pending.exemplars.push(exemplar);
     }
 
-    /// Returns the exemplars for a series' sample, once in each attempt.
+    /// Returns the exemplars that wait for a sample of this series, at most once for each attempt.
     pub(crate) fn take(&mut self, series: SeriesHash, attempt: Attempt) -> Option<Vec<Exemplar>> {
         self.forget_written(series, attempt);
-        let own = self.by_series.get_mut(&series)?;
-        own.touched_ms = attempt.at_ms;
-        let before = own.taken_by.replace(attempt).map(|one| one.number);
-        (before != Some(attempt.number)).then(|| own.all.clone())
+        let pending = self.by_series.get_mut(&series)?;
+        pending.touched_ms = attempt.at_ms;
+        let before = pending
+            .attached_to
+            .replace(attempt)
+            .map(|attempt| attempt.number);
+        (before != Some(attempt.number)).then(|| pending.exemplars.clone())
     }
 
     fn forget_written(&mut self, series: SeriesHash, attempt: Attempt) {
-        if let Entry::Occupied(own) = self.by_series.entry(series)
-            && (own.get().taken_by).is_some_and(|one| one.body_hash != attempt.body_hash)
+        if let Entry::Occupied(pending) = self.by_series.entry(series)
+            && pending
+                .get()
+                .attached_to
+                .is_some_and(|other_attempt| other_attempt.body_hash != attempt.body_hash)
         {
-            self.bytes -= own.remove().all.iter().map(bytes_of).sum::<usize>();
+            self.bytes -= pending
+                .remove()
+                .exemplars
+                .iter()
+                .map(bytes_of)
+                .sum::<usize>();
         }
     }
 
     pub(crate) fn expire(&mut self, now_ms: i64) {
-        let is_old =
-            |_: &SeriesHash, own: &mut OfSeries| now_ms.abs_diff(own.touched_ms) > WAIT_MS_MAX;
-        for (_, own) in self.by_series.extract_if(is_old) {
-            self.bytes -= own.all.iter().map(bytes_of).sum::<usize>();
-            self.dropped += own.taken_by.map_or(own.all.len() as u64, |_| 0);
+        let is_old = |_: &SeriesHash, series: &mut SeriesExemplars| {
+            now_ms.abs_diff(series.touched_ms) > WAIT_MS_MAX
+        };
+        for (_, pending) in self.by_series.extract_if(is_old) {
+            self.bytes -= pending.exemplars.iter().map(bytes_of).sum::<usize>();
+            self.dropped += pending
+                .attached_to
+                .map_or(pending.exemplars.len() as u64, |_| 0);
         }
     }
 }

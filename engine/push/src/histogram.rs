@@ -1,5 +1,5 @@
-//! Checks a native histogram as Prometheus does before it stores one. Some versions answer 500 to
-//! an invalid one, so it would stay in the WAL for ever.
+//! Validates a native histogram as Prometheus does before storing it. Some versions respond with
+//! 500 to an invalid histogram, which would then be retried and stay in the WAL for ever.
 //!
 //! Source: `Validate` in Prometheus' `model/histogram`.
 
@@ -7,12 +7,13 @@ use ringscrape_exposition::protobuf::{Fields, Malformed, Value, get_varint, unzi
 use ringscrape_model::settings::CUSTOM_BUCKETS_SCHEMA;
 use std::ops::RangeInclusive;
 
-/// Prometheus reduces the resolution of those above 8.
+/// The valid schemas of exponential histograms. Prometheus reduces the resolution of schemas above
+/// 8.
 const EXPONENTIAL_SCHEMAS: RangeInclusive<i32> = -4..=52;
 
-/// What the checks need to know of a histogram.
+/// The properties of a native histogram that validation needs.
 #[derive(Debug, Default)]
-pub(crate) struct Shape {
+pub(crate) struct HistogramSummary {
     schema: i32,
     count: u64,
     zero_count: u64,
@@ -22,23 +23,24 @@ pub(crate) struct Shape {
     has_zero_bucket: bool,
     has_negative_count: bool,
     /// The negative buckets, and the positive ones.
-    sides: [Side; 2],
+    sides: [BucketSide; 2],
     bounds: Vec<f64>,
 }
 
 #[derive(Debug, Default)]
-struct Side {
-    /// Each with its offset and its length.
+struct BucketSide {
+    /// The offset and the length of each span.
     spans: Vec<(i32, u32)>,
-    /// The number of buckets with integers, and of those with floats.
-    lens: [u64; 2],
-    /// The latest integer count, and the sum of all.
+    /// The number of buckets with integer counts, and the number with float counts.
+    bucket_counts: [u64; 2],
+    /// The count of the last integer bucket, to which the next delta is added.
     count: i64,
+    /// The sum of all integer buckets' counts.
     sum: u64,
 }
 
-impl Shape {
-    /// Takes the next field of a `Histogram` message, other than its timestamps.
+impl HistogramSummary {
+    /// Reads the next field of a `Histogram` message. The timestamp fields must not be passed.
     pub(crate) fn read(&mut self, number: u64, value: Value<'_>) -> Result<(), Malformed> {
         let side = &mut self.sides[usize::from(number >= 11)];
         match number {
@@ -59,11 +61,11 @@ impl Shape {
             9 | 12 => each_varint(value, |delta| {
                 side.count = side.count.wrapping_add(unzigzag(delta));
                 side.sum = side.sum.wrapping_add_signed(side.count);
-                side.lens[0] += 1;
+                side.bucket_counts[0] += 1;
                 self.has_negative_count |= side.count < 0;
             })?,
             10 | 13 => each_double(value, |count| {
-                side.lens[1] += 1;
+                side.bucket_counts[1] += 1;
                 self.has_negative_count |= count < 0.0;
             })?,
             14 => _ = value.varint()?,
@@ -76,10 +78,10 @@ impl Shape {
     /// Why Prometheus would refuse the histogram.
     pub(crate) fn problem(&self) -> Option<&'static str> {
         let is_custom = self.schema == CUSTOM_BUCKETS_SCHEMA;
-        let spans_fit = |side: &Side| {
+        let spans_fit = |side: &BucketSide| {
             let len: u64 = side.spans.iter().map(|span| u64::from(span.1)).sum();
             let mut later = side.spans.iter().skip(usize::from(!is_custom));
-            len == side.lens[usize::from(self.is_float)] && later.all(|span| span.0 >= 0)
+            len == side.bucket_counts[usize::from(self.is_float)] && later.all(|span| span.0 >= 0)
         };
         let sums = self.sides.iter().map(|side| side.sum);
         let sum = sums.fold(self.zero_count, u64::wrapping_add);
@@ -119,7 +121,8 @@ impl Shape {
 }
 
 fn span(message: &[u8]) -> Result<(i32, u32), Malformed> {
-    let (mut offset, mut len) = (0, 0);
+    let mut offset = 0;
+    let mut len = 0;
     for field in Fields::new(message) {
         match field? {
             (1, value) => offset = unzigzag(value.varint()?) as i32,

@@ -9,7 +9,7 @@ const SERIES_BYTES_MAX: usize = 1 << 20;
 /// The most bytes of extra labels, which each sample of a request gets.
 const EXTRA_BYTES_MAX: usize = 4 << 10;
 /// How much of a series an error shows.
-const SHOWN_BYTES_MAX: usize = 300;
+const ERROR_TEXT_BYTES_MAX: usize = 300;
 
 pub(crate) type Label<'a> = (&'a [u8], &'a [u8]);
 
@@ -21,7 +21,7 @@ pub(crate) fn put(out: &mut Vec<u8>, (name, value): Label<'_>) {
     put_bytes(out, 0x12, value);
 }
 
-/// The labels that a request's URL gives all its series, as for vmagent.
+/// The labels that the URL parameter `extra_label` adds to all series of a request, as in vmagent.
 #[derive(Debug, Default)]
 pub struct ExtraLabels(BTreeMap<String, String>);
 
@@ -29,13 +29,13 @@ impl ExtraLabels {
     /// Reads the values of the parameter `extra_label`. The last one for a name counts.
     ///
     /// # Errors
-    /// One is not of the form `NAME=VALUE`, or they are too large.
+    /// A value is not of the form `NAME=VALUE`, or the labels are too large.
     pub fn new(values: impl Iterator<Item = impl AsRef<str>>) -> Result<Self, Refusal> {
         let parse = |text: &str| match text.split_once('=') {
             Some((name, value)) if !name.is_empty() => Ok((name.into(), value.into())),
             _ => Err(Refusal::Malformed(format!(
                 "extra_label {:?} is not of the form NAME=VALUE",
-                &text[..text.floor_char_boundary(SHOWN_BYTES_MAX)]
+                &text[..text.floor_char_boundary(ERROR_TEXT_BYTES_MAX)]
             ))),
         };
         let labels = values.map(|text| parse(text.as_ref()));
@@ -46,7 +46,8 @@ impl ExtraLabels {
         }
     }
 
-    /// What tells their series from those of a request with other extra labels.
+    /// The labels in wire format. Their hash distinguishes equal series in requests with different
+    /// extra labels.
     pub(crate) fn encoded(&self) -> Vec<u8> {
         let mut out = Vec::new();
         self.iter().for_each(|label| put(&mut out, label));
@@ -54,7 +55,9 @@ impl ExtraLabels {
     }
 
     fn iter(&self) -> impl Iterator<Item = Label<'_>> {
-        (self.0.iter()).map(|(name, value)| (name.as_bytes(), value.as_bytes()))
+        self.0
+            .iter()
+            .map(|(name, value)| (name.as_bytes(), value.as_bytes()))
     }
 }
 
@@ -84,10 +87,12 @@ impl<'a> Labels<'a> {
         Ok(Self(all))
     }
 
-    /// Sets these labels in place of any with the same names. Returns whether there are some.
-    pub(crate) fn set(&mut self, extra: &'a ExtraLabels) -> bool {
+    /// Adds the extra labels, replacing any with the same names. Returns whether there are any
+    /// extra labels.
+    pub(crate) fn add_extra(&mut self, extra: &'a ExtraLabels) -> bool {
         if !extra.0.is_empty() {
-            let is_replaced = |name| str::from_utf8(name).is_ok_and(|it| extra.0.contains_key(it));
+            let is_replaced =
+                |name| str::from_utf8(name).is_ok_and(|name| extra.0.contains_key(name));
             self.0.retain(|label| !is_replaced(label.0));
             self.0
                 .extend(extra.iter().filter(|label| !label.1.is_empty()));
@@ -108,7 +113,8 @@ impl<'a> Labels<'a> {
         found.map_or(&[], |label| label.1)
     }
 
-    /// Why no receiver would take a series with these labels, which take `len` bytes.
+    /// Why a series with these labels is invalid, or `None` if it is valid. `len` is the size of
+    /// the encoded labels.
     pub(crate) fn problem(&self, len: usize) -> Option<&'static str> {
         let is_text = |bytes: &[u8]| bytes.is_ascii() || str::from_utf8(bytes).is_ok();
         if len > SERIES_BYTES_MAX {
@@ -130,20 +136,24 @@ impl<'a> Labels<'a> {
         }
     }
 
-    /// The beginning of the labels, on one line.
-    pub(crate) fn shown(&self) -> String {
+    /// Formats the labels for an error message, on one line and truncated.
+    pub(crate) fn abbreviated(&self) -> String {
         let escaped = |bytes: &[u8]| {
-            text(&bytes[..bytes.len().min(SHOWN_BYTES_MAX)])
+            text(&bytes[..bytes.len().min(ERROR_TEXT_BYTES_MAX)])
                 .escape_debug()
                 .to_string()
         };
         let pair = |label: &Label<'_>| format!("{}=\"{}\"", escaped(label.0), escaped(label.1));
-        let all = Vec::from_iter(self.0.iter().take(SHOWN_BYTES_MAX).map(pair)).join(", ");
-        format!("{{{}}}", &all[..all.floor_char_boundary(SHOWN_BYTES_MAX)])
+        let all = Vec::from_iter(self.0.iter().take(ERROR_TEXT_BYTES_MAX).map(pair)).join(", ");
+        format!(
+            "{{{}}}",
+            &all[..all.floor_char_boundary(ERROR_TEXT_BYTES_MAX)]
+        )
     }
 }
 
-/// Makes text of bytes that identify no series, so that invalid UTF-8 need not be refused.
+/// Converts bytes to text, replacing invalid UTF-8. Use it only for text that does not identify a
+/// series, such as help texts and exemplar labels.
 pub(crate) fn text(bytes: &[u8]) -> Box<str> {
     String::from_utf8_lossy(bytes).into()
 }

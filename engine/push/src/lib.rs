@@ -1,9 +1,10 @@
-//! Turns pushed remote write requests into records of the log, and tells when those are written.
+//! Turns pushed remote write requests into WAL records, and reports when the records are written.
 //!
-//! The [`Relay`] inflates a `body` and has it decoded. The `table` finds each series' block, and
-//! `records` groups the samples. Each shard's [`Appender`] then takes its [`Part`].
+//! The [`Relay`] decompresses (`body`) and decodes (`decode`) a request. `table` finds the WAL
+//! block that holds each series' labels, and `records` groups the samples into records. Each
+//! shard's [`Appender`] then appends its [`Part`] of the request.
 //!
-//! None of this is promised to other programs.
+//! This crate is internal, and its API may change in any release.
 
 #![forbid(unsafe_code)]
 #![doc(hidden)]
@@ -32,4 +33,4 @@ pub use body::{BODY_BYTES_MAX, Form};
 pub use destination::Destination;
 pub use labels::ExtraLabels;
 pub use refusal::Refusal;
-pub use relay::{Counts, Push, Relay, Taken};
+pub use relay::{Counts, DecodedPush, Push, Relay};

@@ -1,8 +1,12 @@
-//! Makes metric families of pushed metadata, and records of those that 1.0 sends without series.
+//! Converts pushed metadata into metric families, and builds records for the metadata that remote
+//! write 1.0 sends separately from its series.
 //!
-//! Queues find families in the blocks of the records that they read. So these families get a block
-//! with one series, whose sample is marked as not to be sent. For 2.0 and OTLP, the blocks of their
-//! series get them too.
+//! The endpoints' queues find families in the blocks of the records that they read. So such
+//! families get a block with one placeholder series, whose sample is marked as not to be sent. If
+//! an endpoint uses 2.0 or OTLP, the families are also added to the blocks of their real series.
+//!
+//! The metadata of remote write 1.0 is written with placeholder samples, which are accounted for as
+//! filtered.
 
 use crate::Destination;
 use crate::decode::Metadata;
@@ -17,11 +21,12 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
-/// An estimate of what a family takes besides its texts, and of what a target takes.
+/// An estimate of the memory of a family without its texts. It is also used for a target.
 const ITEM_BYTES: usize = 192;
 /// A help text or a unit is cut to this size.
 const TEXT_BYTES_MAX: usize = 16 << 10;
-/// One request can cause a record for each block.
+/// The most blocks of families in the cache. It is limited because one request can produce records
+/// for every block.
 const BLOCKS_MAX: usize = 1_024;
 
 impl Metadata<'_> {
@@ -50,7 +55,7 @@ impl Metadata<'_> {
         };
         let stem = endings
             .iter()
-            .find_map(|one| metric.strip_suffix(one.as_bytes()));
+            .find_map(|ending| metric.strip_suffix(ending.as_bytes()));
         stem.unwrap_or(metric)
     }
 
@@ -69,40 +74,45 @@ pub(crate) fn family_bytes(family: &Family) -> usize {
     ITEM_BYTES + family.name.len() + family.help.len() + family.unit.len()
 }
 
-/// A tenant's name of a family, as a hash.
+/// A hash of a tenant and a family name.
 pub(crate) type FamilyKey = u64;
 
-/// The keys that a metric's family may have: by its whole name, and without the last suffix.
+/// The two keys under which a metric's family may be stored: that of its whole name, and that of
+/// its name without the last `_` suffix.
 pub(crate) fn family_keys(tenant_hash: u128, metric: &[u8]) -> [FamilyKey; 2] {
     let stem_len = metric.iter().rposition(|byte| *byte == b'_');
     [metric.len(), stem_len.unwrap_or(metric.len())]
         .map(|len| xxh3_64_with_seed(&metric[..len], tenant_hash as u64))
 }
 
-/// A cache of the families of 1.0, so that a segment has each only once.
+/// A cache of the families pushed with remote write 1.0, so that a WAL segment stores each only
+/// once.
 #[derive(Debug, Default)]
-pub(crate) struct Families {
-    /// By the hash of tenant and family, an index into `blocks`.
-    known: AHashMap<u128, usize>,
-    /// Each with a target for every shard, because any of them may have the families' series.
+pub(crate) struct FamilyCache {
+    /// Maps the hash of a tenant and a family to an index into `blocks`.
+    block_by_hash: AHashMap<u128, usize>,
+    /// Each block's layout, with a target for every shard, because any shard may have the families'
+    /// series.
     blocks: Vec<(Arc<Layout>, Vec<Arc<Target>>)>,
-    /// The present request's new families, and the blocks of all that it has.
-    new: Vec<Family>,
-    named: BTreeSet<usize>,
-    /// The latest family of each name, if an endpoint needs them with their series.
+    /// The families of the current request that are not cached yet.
+    new_families: Vec<Family>,
+    /// The indexes in `blocks` of all families in the current request.
+    request_blocks: BTreeSet<usize>,
+    /// The latest family of each name. It is filled only if an endpoint needs families with their
+    /// series.
     by_key: AHashMap<FamilyKey, Family>,
-    /// The keys that have been added to that since they were last taken.
+    /// The keys that have been added to `by_key` since the last sweep.
     pub(crate) new_keys: AHashSet<FamilyKey>,
     pub(crate) bytes: usize,
 }
 
-impl Families {
+impl FamilyCache {
     pub(crate) fn is_full(&self, bytes_max: usize) -> bool {
         self.bytes > bytes_max || self.blocks.len() >= BLOCKS_MAX
     }
 
-    /// Keeps a family for `find`.
-    pub(crate) fn keep(&mut self, key: FamilyKey, family: &Family) {
+    /// Stores a family under its key, so that `find` returns it.
+    pub(crate) fn store(&mut self, key: FamilyKey, family: &Family) {
         match self.by_key.insert(key, family.clone()) {
             Some(former) => self.bytes -= family_bytes(&former),
             None => _ = self.new_keys.insert(key),
@@ -115,22 +125,23 @@ impl Families {
     }
 
     pub(crate) fn add(&mut self, hash: u128, family: Family) {
-        let index = self.known.entry(hash).or_insert_with(|| {
+        let index = self.block_by_hash.entry(hash).or_insert_with(|| {
             self.bytes += family_bytes(&family);
-            self.new.push(family);
+            self.new_families.push(family);
             self.blocks.len()
         });
-        self.named.insert(*index);
+        self.request_blocks.insert(*index);
     }
 
-    /// Ends a request, and returns its records.
+    /// Ends the current request, and returns the records that carry its families.
     pub(crate) fn finish(
         &mut self,
-        (destination, tenant): (&Destination, &str),
+        destination: &Destination,
+        tenant: &str,
         route: &Arc<Route>,
         now_ms: i64,
     ) -> Vec<Scrape> {
-        if !self.new.is_empty() {
+        if !self.new_families.is_empty() {
             let count = destination.shard_count;
             let hash = xxh3_64_with_seed(tenant.as_bytes(), self.blocks.len() as u64);
             let target = |shard| {
@@ -138,13 +149,13 @@ impl Families {
                 let key = keys.find(|key| shard_of(*key, count) == shard)?;
                 Some(destination.target(key, tenant))
             };
-            let layout = layout_with(std::mem::take(&mut self.new));
+            let layout = layout_with(std::mem::take(&mut self.new_families));
             self.blocks
                 .push((layout, (0..count).filter_map(target).collect()));
             self.bytes += ITEM_BYTES * (2 + count);
         }
         let mut records = Vec::new();
-        for index in std::mem::take(&mut self.named) {
+        for index in std::mem::take(&mut self.request_blocks) {
             let (layout, targets) = &self.blocks[index];
             records.extend(targets.iter().map(|target| Scrape {
                 target: target.clone(),

@@ -1,89 +1,96 @@
 //! Groups the samples of one request into records.
 //!
-//! A record has a series only once, so a series' next sample goes into its source's next record.
-//! The grouping depends on the request alone, so a repeated request gives the same records.
+//! A record can hold only one sample of a series, so a further sample goes into the next record of
+//! the series' source (see `table`). The grouping depends on the request alone, so a repeated
+//! request gives the same records.
 
 use crate::decode::Sample;
-use crate::table::{Place, Table};
+use crate::table::{SeriesPosition, SeriesTable};
 use ahash::AHashMap;
 use ringscrape_wal::definition::{Layout, Route, Run};
 use ringscrape_wal::scrape::{Exemplar, OptionalColumns, Scrape, SideBytes, SideTimestamp};
 use std::sync::Arc;
 
-/// A shard looks at its scrapes between two records, so these must not take long to append.
+/// The most samples in a record. A shard attends to its scrapes only between two records, so each
+/// must be quick to append.
 const SAMPLES_MAX: usize = 4_096;
-const BYTES_SOFT: usize = 1 << 20;
+const BYTES_SOFT_MAX: usize = 1 << 20;
 /// An estimate of a record's memory besides its samples.
 pub(crate) const RECORD_BYTES: usize = 768;
 
+/// A record that is being built.
 #[derive(Debug, Default)]
-struct Draft {
+struct RecordDraft {
     /// The first series and the length of each run.
-    runs: Vec<(Place, u32)>,
+    runs: Vec<(SeriesPosition, u32)>,
     values: Vec<f64>,
     sides: OptionalColumns,
-    /// The size of its labels and histograms.
+    /// The size of the record's labels and histograms.
     bytes: usize,
 }
 
+/// The records that are being built for one source.
 #[derive(Debug, Default)]
-struct OfSource {
+struct SourceDrafts {
     source: u32,
-    drafts: Vec<Draft>,
-    /// The drafts before this one take no more samples.
+    drafts: Vec<RecordDraft>,
+    /// The index of the first draft that still takes samples.
     first_open: usize,
 }
 
 #[derive(Debug, Default)]
-pub(crate) struct Records {
-    all: Vec<OfSource>,
+pub(crate) struct RecordBuilder {
+    sources: Vec<SourceDrafts>,
     indexes: AHashMap<u32, usize>,
-    latest: usize,
+    last_used_index: usize,
 }
 
-impl Records {
+impl RecordBuilder {
     #[inline]
-    fn of(&mut self, source: u32) -> &mut OfSource {
+    fn drafts_of(&mut self, source: u32) -> &mut SourceDrafts {
         if self
-            .all
-            .get(self.latest)
-            .is_none_or(|own| own.source != source)
+            .sources
+            .get(self.last_used_index)
+            .is_none_or(|of_source| of_source.source != source)
         {
-            self.latest = *self.indexes.entry(source).or_insert_with(|| {
-                self.all.push(OfSource {
+            self.last_used_index = *self.indexes.entry(source).or_insert_with(|| {
+                self.sources.push(SourceDrafts {
                     source,
-                    ..OfSource::default()
+                    ..SourceDrafts::default()
                 });
-                self.all.len() - 1
+                self.sources.len() - 1
             });
         }
-        &mut self.all[self.latest]
+        &mut self.sources[self.last_used_index]
     }
 
-    /// Returns whether the sample has begun a new record.
+    /// Adds a sample of the series at `place`. Returns whether it has started a new record.
     #[inline(always)]
     pub(crate) fn add(
         &mut self,
-        table: &mut Table,
-        (place, label_bytes): (Place, usize),
+        table: &mut SeriesTable,
+        place: SeriesPosition,
+        label_bytes: usize,
         sample: Sample,
     ) -> bool {
         let request = table.request;
         let (entry, source) = table.entry(place);
-        let own = self.of(source);
+        let of_source = self.drafts_of(source);
         let number = match entry.request == request {
-            true => own.first_open.max(entry.record as usize + 1),
-            false => own.first_open,
+            true => of_source.first_open.max(entry.record as usize + 1),
+            false => of_source.first_open,
         };
-        (entry.request, entry.record) = (request, number as u32);
-        if number == own.drafts.len() {
+        entry.request = request;
+        entry.record = number as u32;
+        if number == of_source.drafts.len() {
             let last = table.source(source).layout.as_ref().filter(|_| number == 0);
-            let (mut draft, len) = (Draft::default(), last.map_or(1, |own| own.len as usize));
+            let mut draft = RecordDraft::default();
+            let len = last.map_or(1, |layout| layout.len as usize);
             draft.values.reserve_exact(len);
             draft.sides.timestamps.reserve_exact(len);
-            own.drafts.push(draft);
+            of_source.drafts.push(draft);
         }
-        let draft = &mut own.drafts[number];
+        let draft = &mut of_source.drafts[number];
         match draft.runs.last_mut() {
             Some((first, len))
                 if (first.block, first.index + *len) == (place.block, place.index) =>
@@ -106,17 +113,18 @@ impl Records {
         if let Some(bytes) = sample.histogram {
             draft.sides.histograms.push(SideBytes { index, bytes });
         }
-        if draft.values.len() == SAMPLES_MAX || draft.bytes > BYTES_SOFT {
-            own.first_open = number + 1;
+        if draft.values.len() == SAMPLES_MAX || draft.bytes > BYTES_SOFT_MAX {
+            of_source.first_open = number + 1;
         }
         index == 0
     }
 
-    /// Moves exemplars to their series' latest sample, if the request has had one.
+    /// Attaches exemplars to their series' latest sample in this request. If there is none, they
+    /// stay in `exemplars`.
     pub(crate) fn attach(
         &mut self,
-        table: &mut Table,
-        place: Place,
+        table: &mut SeriesTable,
+        place: SeriesPosition,
         exemplars: &mut Vec<Exemplar>,
     ) {
         let request = table.request;
@@ -124,34 +132,43 @@ impl Records {
         if entry.request != request {
             return;
         }
-        let draft = &mut self.of(source).drafts[entry.record as usize];
+        let draft = &mut self.drafts_of(source).drafts[entry.record as usize];
         let mut start = draft.values.len() as u32;
         for (first, len) in draft.runs.iter().rev() {
             start -= len;
             if first.block == place.block && (first.index..first.index + len).contains(&place.index)
             {
                 let index = start + place.index - first.index;
-                let placed = exemplars.drain(..).map(|one| Exemplar { index, ..one });
+                let placed = exemplars
+                    .drain(..)
+                    .map(|exemplar| Exemplar { index, ..exemplar });
                 return draft.sides.exemplars.extend(placed);
             }
         }
     }
 
-    /// The records have the time of arrival, by which lag, retention and fences go.
-    pub(crate) fn finish(self, table: &mut Table, route: &Arc<Route>, now_ms: i64) -> Vec<Scrape> {
+    /// Returns the finished records. Their timestamp is the time of arrival, on which lag,
+    /// retention and fences are based.
+    pub(crate) fn finish(
+        self,
+        table: &mut SeriesTable,
+        route: &Arc<Route>,
+        now_ms: i64,
+    ) -> Vec<Scrape> {
         let mut records = Vec::new();
-        for own in self.all {
-            for mut draft in own.drafts {
+        for of_source in self.sources {
+            for mut draft in of_source.drafts {
                 let runs = Box::from_iter(draft.runs.iter().map(|&(first, len)| Run {
                     block: table.use_block(first.block, len),
                     from: first.index,
                     to: first.index + len,
                 }));
-                let source = table.source(own.source);
+                let source = table.source(of_source.source);
                 let span = |run: &Run| (run.block.id, run.from, run.to);
-                (source.layout)
+                source
+                    .layout
                     .take_if(|last| last.runs.iter().map(span).ne(runs.iter().map(span)));
-                draft.sides.exemplars.sort_by_key(|one| one.index);
+                draft.sides.exemplars.sort_by_key(|exemplar| exemplar.index);
                 records.push(Scrape {
                     target: source.target.clone(),
                     route: route.clone(),

@@ -14,7 +14,7 @@ pub enum Refusal {
     NotReady,
     #[error("the configuration file has no `remote_write` that could get the samples")]
     NoEndpoint,
-    #[error("the WAL's disk is nearly full, fails or does not answer: retry later")]
+    #[error("the WAL's disk is nearly full, fails or does not respond: retry later")]
     Disk,
     #[error("the backlog for the endpoint {endpoint} is near {limit}: retry later")]
     Retention {
@@ -30,7 +30,8 @@ pub enum Refusal {
 }
 
 impl Refusal {
-    /// The values of the label `result`. The first is for a push that is acknowledged.
+    /// The values of the label `result` in the push metrics. The first is for a push that is
+    /// acknowledged.
     pub const RESULTS: [&str; 11] = [
         "written",
         "malformed",
@@ -45,7 +46,7 @@ impl Refusal {
         "timeout",
     ];
 
-    /// Its index in `RESULTS`.
+    /// The index of this refusal's label value in `RESULTS`.
     pub fn index(&self) -> usize {
         match self {
             Self::Malformed(_) => 1,

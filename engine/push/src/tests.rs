@@ -1,4 +1,4 @@
-//! Pushes requests into a real log, whose writes each test completes or fails.
+//! Pushes requests into a real WAL, whose writes each test completes or fails.
 
 use crate::labels::Labels;
 use crate::*;
@@ -14,13 +14,13 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 const NOW_MS: i64 = 1_800_000_000_000;
-const ROOM: usize = 1 << 30;
+const CAPACITY: usize = 1 << 30;
 
 fn relay(keys: &str, shards: usize) -> Relay {
     let text = format!("remote_write: [{{url: 'http://r/', name: r, {keys}}}]");
     let config = Config::parse("r.yml".as_ref(), &text, &|_| None).unwrap();
     let mut relay = Relay::default();
-    relay.set_destination(&Destination::new(&config.remote_write, shards), NOW_MS);
+    relay.set_destination(&Destination::new(&config.endpoints(), shards), NOW_MS);
     relay
 }
 
@@ -33,14 +33,14 @@ fn v1(raw: &[u8]) -> Push {
 }
 
 fn v2(symbols: &[&str], series: &[Vec<u8>]) -> Push {
-    let symbols = Vec::from_iter(symbols.iter().flat_map(|one| bytes(4, one)));
+    let symbols = Vec::from_iter(symbols.iter().flat_map(|symbol| bytes(4, symbol)));
     let form = Form::new(
         "application/x-protobuf; proto=io.prometheus.write.v2.Request",
         "",
     )
     .unwrap();
     Push {
-        form,
+        format: form,
         ..v1(&[bytes(5, series.concat()), symbols].concat())
     }
 }
@@ -57,7 +57,7 @@ fn many(numbers: impl Iterator<Item = usize>, at_ms: i64) -> Push {
 }
 
 fn records(relay: &mut Relay, push: &Push) -> Vec<Arc<Scrape>> {
-    let parts = relay.take(push, ROOM, NOW_MS).unwrap().parts;
+    let parts = relay.decode_push(push, CAPACITY, NOW_MS).unwrap().parts;
     parts.into_values().flat_map(|part| part.records).collect()
 }
 
@@ -67,7 +67,7 @@ fn samples(record: &Scrape) -> Vec<(String, u64, i64)> {
         (run.from..run.to).map(move |at| {
             Labels::read(&block.bytes[block.entry(at).0])
                 .unwrap()
-                .shown()
+                .abbreviated()
         })
     });
     let all = names
@@ -82,13 +82,16 @@ proptest! {
     fn each_series_keeps_its_samples_its_order_and_its_key_whatever_is_cached(
         requests in vec((vec((0..2, 0..3, 0..3_usize, any::<u64>()), 0..40), 0..20_000_usize), 1..8)
     ) {
-        let (relay, mut times) = (&mut relay("", 3), NOW_MS..);
-        let (mut pushed, mut logged) = (BTreeMap::<_, Vec<_>>::new(), BTreeMap::<_, Vec<_>>::new());
+        let relay = &mut relay("", 3);
+let mut times = NOW_MS..;
+        let mut pushed = BTreeMap::<_, Vec<_>>::new();
+let mut logged = BTreeMap::<_, Vec<_>>::new();
         let mut keys = BTreeMap::new();
         for (request, cache_bytes) in requests {
             let mut raw = Vec::new();
             for ((instance, name, turn, bits), at_ms) in request.into_iter().zip(&mut times) {
-                let (instance, name) = (format!("i{instance}"), format!("m{name}"));
+                let instance = format!("i{instance}");
+let name = format!("m{name}");
                 let mut labels = [("__name__", &*name), ("instance", &instance), ("empty", "")];
                 labels.rotate_left(turn);
                 raw.extend(series(&labels, &[(bits, at_ms)]));
@@ -130,7 +133,7 @@ fn version_2_brings_start_times_histograms_exemplars_and_metadata() {
     );
     let [float, native] = [0, 1].map(|at| all[at].sides.as_deref().unwrap());
     assert_eq!(
-        [float, native].map(|own| own.start_timestamps[0].timestamp_ms),
+        [float, native].map(|columns| columns.start_timestamps[0].timestamp_ms),
         [2, 5]
     );
     assert_eq!(
@@ -150,7 +153,8 @@ fn version_2_brings_start_times_histograms_exemplars_and_metadata() {
         ("x_count", "help", FamilyKind::Histogram)
     );
 
-    (parts[1], parts[4]) = (Vec::new(), bytes(5, number(1, 5)));
+    parts[1] = Vec::new();
+    parts[4] = bytes(5, number(1, 5));
     records(relay, &v2(&symbols, &parts));
     relay.sweep(NOW_MS);
     let family = &records(relay, &v2(&symbols, &parts))[0].layout.runs[0]
@@ -177,9 +181,11 @@ fn an_exemplar_finds_its_sample_in_this_request_or_the_next() {
     assert!(records(relay, &v1(&["c", "c", "never"].map(exemplar).concat())).is_empty());
     let mut exemplars_of = |raw: &[u8]| {
         let all = records(relay, &v1(raw));
-        let sides = all.iter().flat_map(|one| &one.sides);
-        let exemplars = sides.flat_map(|own| &own.exemplars);
-        Vec::from_iter(exemplars.map(|one| format!("{} {}", one.index, one.labels[0].1)))
+        let sides = all.iter().flat_map(|scrape| &scrape.sides);
+        let exemplars = sides.flat_map(|columns| &columns.exemplars);
+        Vec::from_iter(
+            exemplars.map(|exemplar| format!("{} {}", exemplar.index, exemplar.labels[0].1)),
+        )
     };
     // The request comes again, as after a 503.
     let next = [a, b, c.clone(), c.clone(), exemplar("b")].concat();
@@ -224,7 +230,10 @@ fn an_invalid_series_is_named_and_the_others_are_kept() {
         (series(&[name], &[(0, NOW_MS * 1_000)]), "milliseconds"),
     ] {
         let push = v1(&[bad, series(&[name], &[(0, 2)])].concat());
-        let counts = relay("", 1).take(&push, ROOM, NOW_MS).unwrap().counts;
+        let counts = relay("", 1)
+            .decode_push(&push, CAPACITY, NOW_MS)
+            .unwrap()
+            .counts;
         assert_eq!((counts.floats, counts.invalid), (1, 1));
         assert!(
             counts.problem.as_ref().unwrap().contains(says),
@@ -278,7 +287,10 @@ fn a_histogram_that_prometheus_would_refuse_is_left_out() {
         let message = Vec::from_iter(fields.into_iter().flatten().copied());
         let name = protobuf::labels(&[("__name__", "x")]);
         let push = v1(&bytes(1, [name, bytes(4, message)].concat()));
-        let counts = relay("", 1).take(&push, ROOM, NOW_MS).unwrap().counts;
+        let counts = relay("", 1)
+            .decode_push(&push, CAPACITY, NOW_MS)
+            .unwrap()
+            .counts;
         let invalid = u64::from(problem.is_some());
         assert_eq!((counts.histograms, counts.invalid), (1 - invalid, invalid));
         let text = counts.problem.unwrap_or_default();
@@ -288,7 +300,8 @@ fn a_histogram_that_prometheus_would_refuse_is_left_out() {
 
 #[test]
 fn extra_labels_replace_those_of_a_series_and_tell_equal_requests_apart() {
-    let (relay, mut ids) = (&mut relay("", 1), BTreeMap::new());
+    let relay = &mut relay("", 1);
+    let mut ids = BTreeMap::new();
     for _ in 0..2 {
         for (extra, labels) in [
             (&[][..], r#"instance="i", n="1"}"#),
@@ -302,10 +315,10 @@ fn extra_labels_replace_those_of_a_series_and_tell_equal_requests_apart() {
                 extra_labels: ExtraLabels::new(extra.iter()).unwrap(),
                 ..many(0..2, NOW_MS)
             };
-            let parts = relay.take(&push, ROOM, NOW_MS).unwrap().parts;
+            let parts = relay.decode_push(&push, CAPACITY, NOW_MS).unwrap().parts;
             let shown = format!("{{__name__=\"x\", {labels}");
             assert_eq!(samples(&parts[&0].records[0])[1].0, shown);
-            assert_eq!(*ids.entry(parts[&0].id).or_insert(labels), labels);
+            assert_eq!(*ids.entry(parts[&0].request_hash).or_insert(labels), labels);
         }
     }
     assert_eq!(ids.len(), 3);
@@ -317,7 +330,14 @@ fn extra_labels_replace_those_of_a_series_and_tell_equal_requests_apart() {
 fn another_content_type_is_taken_only_for_samples_of_version_1() {
     let status = |push| {
         let form = Form::new("text/plain; charset=utf-8", "").unwrap();
-        let taken = relay("", 1).take(&Push { form, ..push }, ROOM, NOW_MS);
+        let taken = relay("", 1).decode_push(
+            &Push {
+                format: form,
+                ..push
+            },
+            CAPACITY,
+            NOW_MS,
+        );
         taken.map_or_else(|refusal| refusal.status(), |_| 204)
     };
     let pushes = [many(0..1, 1), v1(&[]), v1(b"up 1"), v2(&[""], &[])];
@@ -336,7 +356,7 @@ fn series_of_version_1_get_the_families_that_their_own_tenant_has_pushed() {
     let blocks = |relay: &mut Relay| {
         let record = |tenant| records(relay, &of(tenant, &sample)).remove(0);
         let records = ["a", "b"].map(record);
-        records.map(|one| one.layout.runs[0].block.clone())
+        records.map(|scrape| scrape.layout.runs[0].block.clone())
     };
     let before = blocks(relay);
     let family = bytes(3, [number(1, 1), bytes(2, "x")].concat());
@@ -379,15 +399,18 @@ fn a_request_that_cannot_be_taken_is_told_why() {
         (v2(&[""], &[bytes(1, [0])]), 400, "odd length"),
         (raw(v2(&[""], &[]).body), 400, "other version"),
     ] {
-        let refusal = relay("", 1).take(&push, ROOM, NOW_MS).unwrap_err();
+        let refusal = relay("", 1)
+            .decode_push(&push, CAPACITY, NOW_MS)
+            .unwrap_err();
         assert!(
             refusal.status() == status && refusal.to_string().contains(says),
             "{says}: {refusal}"
         );
     }
-    let (relay, push) = (&mut relay("", 1), many(0..1_000, 1));
+    let relay = &mut relay("", 1);
+    let push = many(0..1_000, 1);
     assert_eq!(
-        relay.take(&push, 100_000, NOW_MS).unwrap_err(),
+        relay.decode_push(&push, 100_000, NOW_MS).unwrap_err(),
         Refusal::Memory
     );
     assert_eq!(records(relay, &push)[0].values.len(), 1_000);
@@ -406,14 +429,19 @@ fn tenants_share_no_series_and_none_is_taken_that_would_be_dropped() {
             [("team".into(), tenant.into())]
         );
     }
-    let statuses =
-        ["", "a|b", "c"].map(|one| relay.take(&of(one), ROOM, NOW_MS).unwrap_err().status());
+    let statuses = ["", "a|b", "c"].map(|tenant| {
+        relay
+            .decode_push(&of(tenant), CAPACITY, NOW_MS)
+            .unwrap_err()
+            .status()
+    });
     assert_eq!(statuses, [400, 400, 503]);
 }
 
 #[test]
 fn ever_new_series_neither_stay_nor_push_out_the_steady_ones() {
-    let (relay, steady) = (&mut relay("", 1), many(0..500, 1));
+    let relay = &mut relay("", 1);
+    let steady = many(0..500, 1);
     let layout = records(relay, &steady)[0].layout.id;
     let block = records(relay, &steady)[0].layout.runs[0].block.id;
     assert_eq!(records(relay, &steady)[0].layout.id, layout);
@@ -436,7 +464,7 @@ fn blocks_follow_a_sender_that_changes_its_number_of_queues() {
         let of_queue = |first| records(relay, &many((first..200).step_by(queues), NOW_MS));
         let runs = (0..queues)
             .flat_map(of_queue)
-            .map(|one| one.layout.runs.len());
+            .map(|scrape| scrape.layout.runs.len());
         let runs: usize = runs.sum();
         relay.sweep(NOW_MS);
         runs
@@ -447,20 +475,23 @@ fn blocks_follow_a_sender_that_changes_its_number_of_queues() {
 #[test]
 fn a_known_series_gives_the_same_samples_in_any_encoding() {
     let name = protobuf::labels(&[("__name__", "x"), ("instance", "i")]);
-    let (first, zero) = (sample(&(7, NOW_MS)), bytes(2, number(2, NOW_MS + 1)));
-    let (relay, before) = (
-        &mut relay("", 1),
-        series(&[("__name__", "a"), ("instance", "i")], &[(0, 1)]),
-    );
+    let first = sample(&(7, NOW_MS));
+    let zero = bytes(2, number(2, NOW_MS + 1));
+    let relay = &mut relay("", 1);
+    let before = series(&[("__name__", "a"), ("instance", "i")], &[(0, 1)]);
     for (fields, count) in [
         (&[&name, &zero][..], 1),
         (&[&name, &first, &zero], 2),
         (&[&first, &name, &zero], 2),
     ] {
-        let message = Vec::from_iter(fields.iter().flat_map(|one| one.to_vec()));
+        let message = Vec::from_iter(fields.iter().flat_map(|field| field.to_vec()));
         let push = v1(&[before.clone(), bytes(1, message)].concat());
         for _ in 0..2 {
-            let all = Vec::from_iter(records(relay, &push).iter().flat_map(|one| samples(one)));
+            let all = Vec::from_iter(
+                records(relay, &push)
+                    .iter()
+                    .flat_map(|scrape| samples(scrape)),
+            );
             assert_eq!(
                 (all.len(), all[count].1, all[count].2),
                 (1 + count, 0, NOW_MS + 1)
@@ -510,29 +541,33 @@ fn only_samples_from_before_the_start_may_be_repetitions() {
 struct Shard {
     relay: Relay,
     appender: Appender<()>,
-    log: ShardLog,
+    wal: ShardLog,
     backlog_from: Option<Position>,
-    answers: Vec<Result<(), Refusal>>,
+    responses: Vec<Result<(), Refusal>>,
 }
 
 impl Shard {
     fn new(options: LogOptions, awaits_sync: bool) -> Self {
-        let mut log = ShardLog::new(options, 1);
-        log.adopt(Default::default());
-        log.cursors_mut()
+        let mut wal = ShardLog::new(options, 1);
+        wal.adopt(Default::default());
+        wal.cursors_mut()
             .configure(["r"], Position::default(), NOW_MS);
         Self {
             relay: relay("", 1),
             appender: Appender::new(awaits_sync),
-            log,
+            wal,
             backlog_from: None,
-            answers: Vec::new(),
+            responses: Vec::new(),
         }
     }
 
-    /// Returns the number of turns that it takes.
+    /// Returns the number of calls to `Appender::advance` that were needed.
     fn push(&mut self, push: &Push) -> usize {
-        let parts = self.relay.take(push, ROOM, NOW_MS).unwrap().parts;
+        let parts = self
+            .relay
+            .decode_push(push, CAPACITY, NOW_MS)
+            .unwrap()
+            .parts;
         parts
             .into_values()
             .for_each(|part| self.appender.add(part, ()));
@@ -540,35 +575,35 @@ impl Shard {
         while self.appender.has_queued() {
             let backlogs = Backlogs {
                 adopted_bytes: 0,
-                start_of: &|_, _| self.backlog_from,
+                backlog_start: &|_, _| self.backlog_from,
             };
-            let answer = |(), one| self.answers.push(one);
+            let response = |(), result| self.responses.push(result);
             self.appender
-                .advance(&mut self.log, &backlogs, NOW_MS, answer);
+                .advance(&mut self.wal, &backlogs, NOW_MS, response);
             turns += 1;
         }
         turns
     }
 
     fn write(&mut self) -> &mut Self {
-        for write in self.log.take_writes(NOW_MS) {
+        for write in self.wal.take_writes(NOW_MS) {
             if let Write::Bytes {
                 segment,
                 offset,
                 bytes,
             } = write
             {
-                self.log
+                self.wal
                     .written(Position::new(segment, offset + bytes.len() as u32));
             }
         }
         self
     }
 
-    fn answers(&mut self) -> Vec<Result<(), Refusal>> {
+    fn responses(&mut self) -> Vec<Result<(), Refusal>> {
         self.appender
-            .settle(&self.log, |(), one| self.answers.push(one));
-        std::mem::take(&mut self.answers)
+            .respond_to_written(&self.wal, |(), result| self.responses.push(result));
+        std::mem::take(&mut self.responses)
     }
 }
 
@@ -585,42 +620,40 @@ fn a_push_is_answered_after_its_write_even_if_that_closes_the_segment() {
             awaits_sync,
         );
         assert_eq!(shard.push(&many(0..10_000, 1)), 3);
-        assert_eq!(shard.answers(), []);
+        assert_eq!(shard.responses(), []);
         if awaits_sync {
-            assert_eq!(shard.write().answers(), []);
-            shard.log.synced(shard.log.written_end());
+            assert_eq!(shard.write().responses(), []);
+            shard.wal.synced(shard.wal.written_end());
         }
-        assert_eq!(shard.write().answers(), [Ok(())]);
+        assert_eq!(shard.write().responses(), [Ok(())]);
     }
 }
 
 #[test]
 fn a_push_that_is_repeated_over_a_full_disk_is_logged_once() {
-    let (shard, push) = (
-        &mut Shard::new(LogOptions::default(), false),
-        many(0..10, 1),
-    );
+    let shard = &mut Shard::new(LogOptions::default(), false);
+    let push = many(0..10, 1);
     shard.push(&push);
-    shard.log.write_failed(WriteFailure::NoSpace);
+    shard.wal.write_failed(WriteFailure::NoSpace);
     shard.push(&push);
-    assert_eq!(shard.answers(), [Err(Refusal::Disk), Err(Refusal::Disk)]);
-    shard.log.resume(NOW_MS);
+    assert_eq!(shard.responses(), [Err(Refusal::Disk), Err(Refusal::Disk)]);
+    shard.wal.resume(NOW_MS);
     shard.push(&push);
-    assert_eq!(shard.answers(), []);
-    assert_eq!(shard.write().answers(), [Ok(())]);
-    assert_eq!(shard.log.stats().samples, 10);
+    assert_eq!(shard.responses(), []);
+    assert_eq!(shard.write().responses(), [Ok(())]);
+    assert_eq!(shard.wal.stats().samples, 10);
 }
 
 #[test]
 fn a_hung_disk_and_a_stop_refuse() {
     let shard = &mut Shard::new(LogOptions::default(), false);
     shard.push(&many(0..1, 1));
-    shard.log.set_stalled(true);
+    shard.wal.set_stalled(true);
     shard.push(&many(0..1, 2));
     shard.appender.stop();
     shard.push(&many(0..1, 3));
     assert_eq!(
-        shard.answers(),
+        shard.responses(),
         [Refusal::Disk, Refusal::Disk, Refusal::NotReady].map(Err)
     );
 }
@@ -636,18 +669,18 @@ fn pushes_leave_half_of_the_size_limit_and_go_on_once_the_backlog_is_sent() {
         false,
     );
     (0..1_000).for_each(|at_ms| _ = shard.write().push(&many(0..100, at_ms)));
-    let refusal = shard.answers().pop().unwrap().unwrap_err().to_string();
+    let refusal = shard.responses().pop().unwrap().unwrap_err().to_string();
     assert!(refusal.contains("endpoint r is near --storage.retention-bytes"));
-    assert!((50_000..60_000).contains(&shard.log.stats().segment_bytes));
-    let end = shard.log.end();
+    assert!((50_000..60_000).contains(&shard.wal.stats().segment_bytes));
+    let end = shard.wal.end();
     // The backlog is that of another tenant.
     shard.backlog_from = Some(end);
     shard.push(&many(0..100, 998));
-    assert_eq!(shard.write().answers(), [Ok(())]);
+    assert_eq!(shard.write().responses(), [Ok(())]);
     shard.backlog_from = None;
-    shard.log.cursors_mut().advance("r", end, end);
+    shard.wal.cursors_mut().advance("r", end, end);
     shard.push(&many(0..100, 999));
-    assert_eq!(shard.write().answers(), [Ok(())]);
+    assert_eq!(shard.write().responses(), [Ok(())]);
 }
 
 #[test]

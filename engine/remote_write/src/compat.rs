@@ -139,6 +139,7 @@ pub mod pace {
 
 pub mod permits;
 pub(crate) mod posting;
+pub(crate) mod queues;
 
 impl crate::ShardQueue {
     /// Adds `samples` to the count of dropped samples, because the log's records before `until`

@@ -1,8 +1,8 @@
-//! The remote write sender: turns log records into requests, and advances cursors as the receiver
+//! The remote write sender: turns WAL records into requests, and advances cursors as the receiver
 //! acknowledges them.
 //!
 //! A sample goes through five folders:
-//! 1. `read` gets its record from the log.
+//! 1. `read` gets its record from the WAL.
 //! 2. `encode` gives it its final labels and its protobuf form.
 //! 3. `compress` writes the body of a request, with snappy or zstd.
 //! 4. `queue` collects samples into requests, keeps them in order and acts on the responses.
@@ -35,7 +35,7 @@ pub use queue::retry::SendResult;
 pub use queue::stats::{DropCause, LastAnswer, QueueStats};
 pub use queue::{Notice, Now, Polled, QueueOptions, RefusedSeries, Request, RequestId, ShardQueue};
 
-/// Defines how a queue asks a log for the record at a position.
+/// Defines how a queue asks a WAL for the record at a position.
 pub mod source {
     pub use crate::read::source::*;
 }
@@ -46,10 +46,11 @@ pub mod internal {
     pub use crate::compress::{fuzz, request::Form};
     pub use crate::post::route::{Posting, Route};
     pub use crate::post::shared::{ShardPoster, SharedPoster};
-    pub use crate::queue::books::Books;
+    pub use crate::queue::QueueSettings;
+    pub use crate::queue::accounts::SampleAccounts;
     pub use crate::queue::causes::{Cause, Dropped};
     pub use crate::queue::endpoint::*;
-    pub use crate::queue::outgoing::Outgoing;
+    pub use crate::queue::outgoing::OutgoingRequest;
     pub use crate::queue::progress::{Left, Progress, left, seconds_left};
     pub use crate::queue::retry::{Action, Written, decide};
     pub use crate::queue::stats::LATENCY_BUCKETS_S;

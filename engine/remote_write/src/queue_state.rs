@@ -12,7 +12,7 @@ pub struct QueueState {
     /// Whether everything logged is acknowledged.
     pub is_drained: bool,
     /// The receiver's latest response.
-    pub answer: Option<LastAnswer>,
+    pub response: Option<LastAnswer>,
     /// The receiver's latest error response.
     pub error: Option<LastAnswer>,
 }

@@ -10,7 +10,8 @@ use tokio::runtime::Runtime;
 use tokio::sync::oneshot;
 use tokio::task::JoinHandle;
 
-/// With this, a thread gets a fifth of a core that an ordinary one wants too.
+/// The nice value of low-priority threads. Such a thread gets a fifth of a core when it competes
+/// with a normal thread.
 const NICENESS: i32 = 6;
 
 /// A task that stays on its thread.
@@ -68,10 +69,10 @@ pub fn blocking<T: Send + 'static>(
         let is_request = is_in_request();
         tokio::task::spawn_blocking(move || marked(is_request, work));
     }
-    let (answer, result) = oneshot::channel();
+    let (reply, result) = oneshot::channel();
     erased(Box::new(move || {
         // The caller may have dropped the receiver.
-        let _ = answer.send(work());
+        let _ = reply.send(work());
     }));
     result
 }
@@ -80,14 +81,17 @@ pub fn blocking<T: Send + 'static>(
 /// that it starts. Blocks until it is done.
 #[doc(hidden)]
 pub fn with_low_priority<T: Send>(name: &str, work: impl Fn() -> T + Sync) -> T {
-    // A thread cannot raise its priority again, so this takes a new one.
+    // A thread cannot raise its priority again, so use a new thread.
     let lowered = || {
         lower_priority();
         work()
     };
     std::thread::scope(|scope| {
         let thread = std::thread::Builder::new().name(name.into());
-        match thread.spawn_scoped(scope, lowered).map(|one| one.join()) {
+        match thread
+            .spawn_scoped(scope, lowered)
+            .map(|handle| handle.join())
+        {
             Ok(result) => result.unwrap_or_else(|panic| std::panic::resume_unwind(panic)),
             Err(_) => work(),
         }

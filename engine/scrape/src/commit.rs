@@ -1,10 +1,10 @@
 //! Builds the record of a successful scrape, and updates the target's state.
 
-use super::change::{Change, Tracking};
+use super::change::{LayoutDiff, TrackedLines};
+use super::optional_columns::build_columns;
 use super::outcome::{Outcome, Report, Stats};
 use super::report::{AutomaticValues, push_automatic};
 use super::series_added;
-use super::sides::sides;
 use super::staleness;
 use super::target_state::TargetState;
 use super::timestamps;
@@ -17,27 +17,27 @@ use std::rc::Rc;
 pub(super) fn commit(
     tables: &Tables,
     state: &mut TargetState,
-    change: &Change<'_>,
+    change: &LayoutDiff<'_>,
     layout: &Rc<Layout>,
     scratch: &Scratch,
     report: &Report,
     mut stats: Stats,
 ) -> Outcome {
     let len = layout.len();
-    let mut judged = timestamps::judge(change, state, scratch, len, report);
-    let added = series_added::count(change, state, len, len, &judged.rejected);
+    let mut verdicts = timestamps::check_timestamps(change, state, scratch, len, report);
+    let added = series_added::count(change, state, len, len, &verdicts.rejected);
     let track_stamped = state.rules.track_timestamps_staleness;
-    let before = change.old.map(|old| Tracking {
+    let before = change.old.map(|old| TrackedLines {
         layout: old,
         to: state.tracked_to,
         except: &state.rare.untracked,
-        stamped: state.tracked_stamped,
+        includes_timestamped: state.tracks_timestamped,
     });
-    let now = Tracking {
+    let now = TrackedLines {
         layout,
         to: len,
-        except: &judged.untracked,
-        stamped: track_stamped,
+        except: &verdicts.untracked,
+        includes_timestamped: track_stamped,
     };
     let stale = staleness::ended_series(
         change,
@@ -49,47 +49,53 @@ pub(super) fn commit(
     );
     stats.series_added = added.count;
     stats.stale_markers = stale.count;
-    stats.out_of_order = judged.out_of_order;
-    stats.out_of_bounds = judged.out_of_bounds;
-    let mut times = std::mem::take(&mut judged.times);
-    if !layout.stamped.is_empty() || !times.is_empty() {
+    stats.out_of_order = verdicts.out_of_order;
+    stats.out_of_bounds = verdicts.out_of_bounds;
+    let mut times = std::mem::take(&mut verdicts.times);
+    if !layout.timestamped.is_empty() || !times.is_empty() {
         // A series may get a staleness marker and still continue with explicit timestamps. The
         // marker has the scrape's time, so that becomes the series' last timestamp.
-        let canonical = |&raw: &u32| change.old.map(|old| (old.canonical(raw), ()));
+        let canonical = |&line_index: &u32| {
+            change
+                .old
+                .map(|old| (old.first_line_of_series(line_index), ()))
+        };
         for series in change
-            .carry(&stale.raw.iter().filter_map(canonical).collect())
+            .reindex(&stale.line_indices.iter().filter_map(canonical).collect())
             .into_keys()
         {
             let last_ms = times.get(series).unwrap_or(report.timestamp_ms);
             times.set(series, last_ms.max(report.timestamp_ms));
         }
     }
-    state.rare.exemplars = change.carry(&state.rare.exemplars);
-    let sides = sides(layout, scratch, state, tables, &judged, report, &mut stats);
+    state.rare.exemplars = change.reindex(&state.rare.exemplars);
+    let sides = build_columns(
+        layout, scratch, state, tables, &verdicts, report, &mut stats,
+    );
 
     if state.layout.is_none() && len > 0 {
         tables.note_recent(layout);
     }
     state.layout = Some(layout.clone());
     state.tracked_to = len;
-    state.tracked_stamped = track_stamped;
-    state.rare.untracked = judged.untracked;
+    state.tracks_timestamped = track_stamped;
+    state.rare.untracked = verdicts.untracked;
     state.rare.counts_as_added = added.counts_as_added;
-    state.patched = false;
+    state.is_from_failed_scrape = false;
     state.rare.restored.clear();
     state.rare.taken_over.clear();
-    times.share();
+    times.deduplicate();
     state.rare.times = times;
     state.written_ms = report.timestamp_ms;
-    state.rare.written_each_ms = None;
+    state.rare.written_per_line_ms = None;
     state.successful_len = len;
-    let mut outcome = success(tables, state, layout, scratch, sides, report, stats);
+    let mut outcome = build_outcome(tables, state, layout, scratch, sides, report, stats);
     outcome.stale = stale.runs.into();
     outcome
 }
 
 /// Builds the record of a successful scrape, without staleness markers.
-pub(super) fn success(
+pub(super) fn build_outcome(
     tables: &Tables,
     state: &TargetState,
     layout: &Layout,
@@ -98,7 +104,7 @@ pub(super) fn success(
     report: &Report,
     mut stats: Stats,
 ) -> Outcome {
-    let logged = layout.logged();
+    let logged = layout.record_plan();
     let mut values = tables.values(logged.layout.len);
     let ranges = logged.ranges.iter();
     let ranges = ranges.map(|&(from, to)| &scratch.values[from as usize..to as usize]);
@@ -110,7 +116,11 @@ pub(super) fn success(
             values[*place as usize] = *value;
         }
     }
-    let duplicates = layout.collisions.same.iter().filter(|same| same.duplicate);
+    let duplicates = layout
+        .collisions
+        .repeats
+        .iter()
+        .filter(|same| same.is_duplicate);
     stats.duplicates = duplicates.count() as u32;
     stats.samples_scraped = layout.len();
     stats.samples_post_relabel = layout.kept;

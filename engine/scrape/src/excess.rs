@@ -18,8 +18,8 @@ const REPEATS_MAX: usize = 16;
 
 /// Why the rest of a body need not be read.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
-pub enum Excess {
-    /// A series is invalid or a limit of the job is passed. `BodyReader::finish` tells which.
+pub enum AbortReason {
+    /// A series is invalid or a limit of the job is exceeded. `BodyReader::finish` tells which.
     #[error("the rest of the body was not read")]
     Limit,
     /// The body is nearly all repetition. The reader should be dropped.
@@ -35,18 +35,18 @@ pub enum Excess {
 
 /// How far a body has been checked.
 #[derive(Debug, Default)]
-pub(crate) struct Checks {
+pub(crate) struct ExcessChecks {
     /// The body is checked again once it needs twice as many bytes as this.
     checked_bytes: usize,
     /// The number of new lines that have been relabelled.
     lines: u32,
     /// Hashes of the distinct series among these lines. Collisions can only make it too small.
     series: Option<AHashSet<u32>>,
-    /// Whether `Excess::Limit` was found.
+    /// Whether `AbortReason::Limit` was found.
     pub(crate) is_past_limit: bool,
 }
 
-impl Checks {
+impl ExcessChecks {
     pub(crate) fn is_due(&self, need_bytes: usize) -> bool {
         need_bytes > UNCHECKED_BYTES_MAX.max(2 * self.checked_bytes)
     }
@@ -57,26 +57,27 @@ impl Checks {
         tables: &mut Tables,
         state: &mut TargetState,
         need_bytes: usize,
-    ) -> Option<Excess> {
+    ) -> Option<AbortReason> {
         self.checked_bytes = need_bytes;
-        self.is_past_limit = self.passes_limit(matcher, tables, state);
+        self.is_past_limit = self.exceeds_limit(matcher, tables, state);
         if self.is_past_limit {
-            return Some(Excess::Limit);
+            return Some(AbortReason::Limit);
         }
         let scratch = &matcher.scratch;
-        let lines = (scratch.fresh.len() as usize).saturating_sub(scratch.stamps.len());
-        let repeats = lines > REPEATED_LINES_MIN && matcher.distinct_fresh() < lines / REPEATS_MAX;
-        repeats.then_some(Excess::Repeats { lines })
+        let lines = (scratch.new_lines.len() as usize).saturating_sub(scratch.timestamps.len());
+        let repeats =
+            lines > REPEATED_LINES_MIN && matcher.distinct_new_lines() < lines / REPEATS_MAX;
+        repeats.then_some(AbortReason::Repeats { lines })
     }
 
-    fn passes_limit(
+    fn exceeds_limit(
         &mut self,
         matcher: &mut Matcher,
         tables: &mut Tables,
         state: &mut TargetState,
     ) -> bool {
         let limit = state.rules.sample_limit;
-        let may_be_too_many = limit > 0 && u64::from(matcher.scratch.fresh.len()) > limit;
+        let may_be_too_many = limit > 0 && u64::from(matcher.scratch.new_lines.len()) > limit;
         let rules = &state.rules;
         let label_limits = [
             rules.label_limit,
@@ -88,9 +89,10 @@ impl Checks {
         }
         let derivation = state.derivation(tables);
         let series = self.series.get_or_insert_default();
-        let (from, mut is_past) = (self.lines, false);
-        self.lines = matcher.scratch.fresh.len();
-        matcher.relabel_fresh(from, &derivation, &mut |ids, has_reject| {
+        let from = self.lines;
+        let mut is_past = false;
+        self.lines = matcher.scratch.new_lines.len();
+        matcher.relabel_new_lines(from, &derivation, &mut |ids, has_reject| {
             if limit > 0 {
                 series.extend(ids);
             }

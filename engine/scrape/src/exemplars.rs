@@ -1,4 +1,4 @@
-//! Validates a body's exemplars and filters out those that were already logged.
+//! Validates a body's exemplars and filters out those that were already written to the WAL.
 //!
 //! Source: Prometheus tsdb/agent/db.go `AppendExemplar`, model/exemplar/exemplar.go `Equals`.
 //! Prometheus remembers the last exemplar of each series. A native histogram exposes several
@@ -20,38 +20,38 @@ const IS_TIME: u64 = 1 << 63;
 
 /// The accepted and dropped exemplars of one scrape.
 #[derive(Debug, Default)]
-pub(super) struct Taken {
+pub(super) struct SelectedExemplars {
     /// The accepted exemplars, sorted by their `index` field. That field still counts the body's
-    /// sample lines here, and is later converted to an index into the log record's values.
+    /// sample lines here, and is later converted to an index into the WAL record's values.
     pub(super) exemplars: Vec<Exemplar>,
     /// The number of exemplars dropped because they are invalid or their sample was rejected.
     pub(super) dropped: u32,
 }
 
-/// Selects the exemplars to log. Skips one that repeats the last exemplar of its series or, for a
-/// native histogram, is not newer than those seen before.
+/// Selects the exemplars to write to the WAL. Skips one that repeats the last exemplar of its
+/// series or, for a native histogram, is not newer than those seen before.
 ///
 /// `last` maps the index of each series' first sample line to its last exemplar's hash or newest
 /// timestamp, and is updated. `timestamp_ms` returns the timestamp of a sample.
-pub(super) fn take(
+pub(super) fn select(
     layout: &Layout,
     scratch: &Scratch,
     last: &mut HashMap<u32, u64>,
     hasher: &RandomState,
     rejected: &[u32],
     timestamp_ms: impl Fn(u32) -> i64,
-) -> Taken {
-    let mut taken = Taken::default();
+) -> SelectedExemplars {
+    let mut taken = SelectedExemplars::default();
     // The line index of the current native histogram, and its newest exemplar time before this
     // scrape.
     let mut native: Option<(u32, u64)> = None;
     let mut labels = Vec::new();
     for exemplar in &scratch.exemplars {
-        if layout.kept(exemplar.raw).is_none() {
+        if layout.kept(exemplar.line_index).is_none() {
             continue;
         }
         let (from, to) = exemplar.labels;
-        exposition::read_exemplar_labels(&scratch.arena[from..to], &mut labels);
+        exposition::read_exemplar_labels(&scratch.exemplar_labels[from..to], &mut labels);
         labels.retain(|(_, value)| !value.is_empty());
         labels.sort();
         let repeated = labels.windows(2).any(|pair| pair[0].0 == pair[1].0);
@@ -60,20 +60,21 @@ pub(super) fn take(
             .map(|(name, value)| name.chars().count() + value.chars().count());
         let too_long =
             to - from > LABEL_SET_CHARS_MAX && chars.sum::<usize>() > LABEL_SET_CHARS_MAX;
-        if repeated || too_long || rejected.binary_search(&exemplar.raw).is_ok() {
+        if repeated || too_long || rejected.binary_search(&exemplar.line_index).is_ok() {
             taken.dropped += 1;
             continue;
         }
-        let series = layout.canonical(exemplar.raw);
+        let series = layout.first_line_of_series(exemplar.line_index);
         let histograms = &scratch.histograms;
-        let is_native = histograms.binary_search_by_key(&exemplar.raw, |one| one.raw);
+        let is_native =
+            histograms.binary_search_by_key(&exemplar.line_index, |histogram| histogram.line_index);
         if let (Ok(_), Some(time_ms)) = (is_native, exemplar.timestamp_ms) {
             let time = IS_TIME | time_ms.max(0) as u64;
             let before = match native {
-                Some((raw, before)) if raw == exemplar.raw => before,
+                Some((line_index, before)) if line_index == exemplar.line_index => before,
                 _ => last.get(&series).copied().unwrap_or(0),
             };
-            native = Some((exemplar.raw, before));
+            native = Some((exemplar.line_index, before));
             // The remembered value `before` may be a hash instead of a timestamp. A hash has the
             // `IS_TIME` bit clear, so it is less than any timestamp.
             if time <= before {
@@ -87,15 +88,15 @@ pub(super) fn take(
                 continue;
             }
         }
-        let index = match layout.is_duplicate(exemplar.raw) {
+        let index = match layout.is_duplicate(exemplar.line_index) {
             true => series,
-            false => exemplar.raw,
+            false => exemplar.line_index,
         };
         taken.exemplars.push(Exemplar {
             index,
             timestamp_ms: exemplar
                 .timestamp_ms
-                .unwrap_or_else(|| timestamp_ms(exemplar.raw)),
+                .unwrap_or_else(|| timestamp_ms(exemplar.line_index)),
             value: exemplar.value,
             labels: labels
                 .drain(..)

@@ -211,7 +211,8 @@ fn report(number: i64, body: &[u8]) -> Report {
 /// Feeds `body` in windows that each have `step` new bytes.
 #[inline]
 fn fed(mut reader: BodyReader, body: &[u8], step: usize) -> BodyReader {
-    let (mut from, mut to) = (0, 0_usize);
+    let mut from = 0;
+    let mut to = 0_usize;
     loop {
         to = to.saturating_add(step).min(body.len());
         match reader.feed(&body[from..to], to == body.len()) {

@@ -2,11 +2,11 @@
 //! values.
 //!
 //! The new owner can then write staleness markers for series that disappear during the move, and
-//! does not count known series in `scrape_series_added`. As in the log, the automatic series (`up`,
+//! does not count known series in `scrape_series_added`. As in the WAL, the automatic series (`up`,
 //! `scrape_*`) come last. The last explicit timestamp and the last exemplar of each series are not
 //! handed over, so one sample and one exemplar may be sent again, as after a restart.
 
-use super::change::Tracking;
+use super::change::TrackedLines;
 use super::target_state::TargetState;
 use crate::matcher::{Layout, Tables, push_run};
 use ringscrape_wal::definition::{self as wal, next_id};
@@ -15,14 +15,14 @@ use std::sync::Arc;
 
 /// Collects, in order, the series to hand over to the target's next owner.
 #[derive(Default)]
-struct Series {
+struct HandoverSeries {
     runs: Vec<wal::Run>,
     len: u32,
     /// The positions of series that are known but not tracked for staleness, in ascending order.
     untracked: Vec<u32>,
 }
 
-impl Series {
+impl HandoverSeries {
     fn push(&mut self, block: &Arc<wal::Block>, kept: u32, is_tracked: bool) {
         push_run(&mut self.runs, block, kept, kept + 1);
         if !is_tracked {
@@ -36,16 +36,16 @@ impl TargetState {
     /// Builds the handover for the next owner. Returns `None` if this node has neither scraped the
     /// target nor inherited its series.
     pub fn hand_over(&mut self, tables: &mut Tables, timestamp_ms: i64) -> Option<Scrape> {
-        if !self.reported && self.rare.restored.is_empty() && self.rare.taken_over.is_empty() {
+        if !self.has_reported && self.rare.restored.is_empty() && self.rare.taken_over.is_empty() {
             return None;
         }
         let automatic = self.derivation(tables).automatic.clone();
         let steady = self.layout.as_ref().filter(|layout| {
-            self.is_plain() && self.rare.taken_over.is_empty() && layout.stamped.is_empty()
+            self.is_steady() && self.rare.taken_over.is_empty() && layout.timestamped.is_empty()
         });
         let (layout, untracked) = match steady {
-            Some(layout) => (layout.logged().layout.clone(), Vec::new()),
-            None => self.irregular(&automatic),
+            Some(layout) => (layout.record_plan().layout.clone(), Vec::new()),
+            None => self.known_series(&automatic),
         };
         let sides = OptionalColumns {
             skipped: untracked,
@@ -79,8 +79,8 @@ impl TargetState {
 
     /// Lists all known series of the target as a `wal::Layout`. Also returns the positions of those
     /// that are not tracked for staleness.
-    fn irregular(&self, automatic: &Arc<wal::Block>) -> (Arc<wal::Layout>, Vec<u32>) {
-        let mut series = Series::default();
+    fn known_series(&self, automatic: &Arc<wal::Block>) -> (Arc<wal::Layout>, Vec<u32>) {
+        let mut series = HandoverSeries::default();
         if let Some(layout) = self.layout.as_deref() {
             self.push_layout(layout, &mut series);
         }
@@ -118,21 +118,27 @@ impl TargetState {
         (Arc::new(layout), series.untracked)
     }
 
-    fn push_layout(&self, layout: &Layout, series: &mut Series) {
-        let tracking = Tracking {
+    fn push_layout(&self, layout: &Layout, series: &mut HandoverSeries) {
+        let tracking = TrackedLines {
             layout,
             to: self.tracked_to,
             except: &self.rare.untracked,
-            stamped: self.tracked_stamped,
+            includes_timestamped: self.tracks_timestamped,
         };
         let mut counts_as_added = self.rare.counts_as_added.iter().peekable();
         let mut known = Vec::new();
-        for raw in 0..layout.len() {
-            while counts_as_added.next_if(|(_, to)| *to <= raw).is_some() {}
-            let is_known = counts_as_added.peek().is_none_or(|(from, _)| raw < *from);
-            let is_tracked = tracking.contains(raw);
-            if let Some((block, kept)) = layout.kept(raw)
-                && (is_tracked || (is_known && layout.canonical(raw) == raw))
+        for line_index in 0..layout.len() {
+            while counts_as_added
+                .next_if(|(_, to)| *to <= line_index)
+                .is_some()
+            {}
+            let is_known = counts_as_added
+                .peek()
+                .is_none_or(|(from, _)| line_index < *from);
+            let is_tracked = tracking.contains(line_index);
+            if let Some((block, kept)) = layout.kept(line_index)
+                && (is_tracked
+                    || (is_known && layout.first_line_of_series(line_index) == line_index))
             {
                 known.push((block, kept, is_tracked));
             }

@@ -1,13 +1,13 @@
-//! Turns a scrape's body or failure into one log record, and keeps each target's state between
+//! Turns a scrape's body or failure into one WAL record, and keeps each target's state between
 //! scrapes.
 //!
 //! [`BodyReader`] reads a body in windows and returns an [`Outcome`]. [`fail`] returns one for a
-//! scrape without a body. Both follow Prometheus in what is logged, which series are stale, and the
-//! values of the automatic series. Source of the semantics: Prometheus scrape/scrape.go
-//! (`scrapeAndReport`, `append`, `scrapeCache`) and tsdb/agent/db.go.
+//! scrape without a body. Both follow Prometheus in what is written to the WAL, which series are
+//! stale, and the values of the automatic series. Source of the semantics: Prometheus
+//! scrape/scrape.go (`scrapeAndReport`, `append`, `scrapeCache`) and tsdb/agent/db.go.
 //!
 //! **Deliberate deviations**:
-//! 1. Of series that collide after relabelling, the first is logged and the others are counted as
+//! 1. Of series that collide after relabelling, the first is written and the others are counted as
 //!    duplicates. Prometheus' agent sends them all, and its receiver keeps one.
 //! 2. A series keeps its spelling of `le` and `quantile` when the rules change. Prometheus parses
 //!    it again at that point, with the current TYPE.
@@ -20,7 +20,7 @@
 //!    keeps the series from going stale, as in a Prometheus server. Its agent writes a marker.
 //!    Of a native histogram only the timestamp is compared.
 //!
-//! Fetching, splitting a body into windows, scheduling and writing the log happen in other crates.
+//! Fetching, splitting a body into windows, scheduling and writing the WAL happen in other crates.
 
 #![forbid(unsafe_code)]
 
@@ -41,15 +41,15 @@ pub mod listing;
 pub mod matcher;
 // The functions of `model` and `fuzz` are `#[inline]`: they are then compiled only into the tests
 // that call them, which saves a fifth of this crate's build time.
+mod memory_need;
 pub mod model;
-mod need;
+mod optional_columns;
 mod outcome;
 mod protobuf;
 mod rare_state;
 mod report;
 mod rollback;
 mod series_added;
-mod sides;
 mod source_line;
 mod staleness;
 mod target_state;
@@ -65,4 +65,4 @@ pub use outcome::{Failure, Outcome, Report, ScrapeError, Stats};
 pub use report::{end_of_run, fail};
 pub use target_state::TargetState;
 #[doc(hidden)]
-pub use {body_reader::Malformed, excess::Excess, need::Need};
+pub use {body_reader::Malformed, excess::AbortReason, memory_need::MemoryNeed};

@@ -5,9 +5,9 @@
 //! the value 0; the true value and all other data are passed separately.
 
 use crate::matcher::{
-    BodyError, HistogramFault, LINE_END, Matcher, RawExemplar, RawHistogram, Scratch,
+    BodyError, HistogramError, LINE_END, Matcher, RawExemplar, RawHistogram, Scratch,
 };
-use crate::need::Need;
+use crate::memory_need::MemoryNeed;
 use ringscrape_exposition::NORMAL_NAN;
 use ringscrape_model::names::Validation;
 
@@ -18,9 +18,9 @@ pub(crate) struct LineBuffer {
     /// The line that is being written, with its comments.
     pub(crate) text: Vec<u8>,
     /// How many lines had to be written.
-    pub(crate) written: u32,
-    stamps: Vec<(u32, i64)>,
-    pub(crate) starts: Vec<(u32, i64)>,
+    pub(crate) written_lines: u32,
+    timestamps: Vec<(u32, i64)>,
+    pub(crate) start_timestamps: Vec<(u32, i64)>,
     pub(crate) exemplars: Vec<RawExemplar>,
     pub(crate) arena: Vec<u8>,
     histograms: Vec<RawHistogram>,
@@ -30,7 +30,7 @@ pub(crate) struct LineBuffer {
 
 impl LineBuffer {
     /// Passes on the line that the matcher expects, and returns its index among the sample lines.
-    /// `text_bytes` is about its length.
+    /// `text_bytes` is the line's approximate length.
     #[inline(always)]
     pub(crate) fn expected_line(
         &mut self,
@@ -39,12 +39,12 @@ impl LineBuffer {
         value: f64,
         timestamp_ms: Option<i64>,
     ) -> u32 {
-        let raw = matcher.scratch.values.len() as u32;
-        matcher.take_expected(normal(value), text_bytes);
+        let line_index = matcher.scratch.values.len() as u32;
+        matcher.take_expected(normalise_nan(value), text_bytes);
         if let Some(ms) = timestamp_ms {
-            self.stamps.push((raw, ms));
+            self.timestamps.push((line_index, ms));
         }
-        raw
+        line_index
     }
 
     /// Passes on the line whose series was just written, and returns its index among the sample
@@ -59,50 +59,58 @@ impl LineBuffer {
         value: f64,
         timestamp_ms: Option<i64>,
     ) -> Result<u32, BodyError> {
-        self.written += 1;
+        self.written_lines += 1;
         self.text.extend_from_slice(LINE_END);
-        let raw = matcher.scratch.values.len() as u32;
-        let taken = matcher.take_written(&self.text, key, normal(value));
+        let line_index = matcher.scratch.values.len() as u32;
+        let taken = matcher.take_written(&self.text, key, normalise_nan(value));
         self.text.clear();
         taken?;
-        self.stamps.extend(timestamp_ms.map(|ms| (raw, ms)));
-        Ok(raw)
+        self.timestamps
+            .extend(timestamp_ms.map(|ms| (line_index, ms)));
+        Ok(line_index)
     }
 
     /// Adds the native histogram of line `raw`.
-    pub(crate) fn push_histogram(&mut self, raw: u32, form: Result<Box<[u8]>, HistogramFault>) {
+    pub(crate) fn push_histogram(
+        &mut self,
+        line_index: u32,
+        form: Result<Box<[u8]>, HistogramError>,
+    ) {
         self.histogram_bytes += match &form {
             Ok(bytes) => bytes.len(),
-            Err(HistogramFault::Invalid(reason)) => reason.len(),
-            Err(HistogramFault::Buckets) => 0,
+            Err(HistogramError::Invalid(reason)) => reason.len(),
+            Err(HistogramError::Buckets) => 0,
         };
-        self.histograms.push(RawHistogram { raw, form });
+        self.histograms.push(RawHistogram {
+            line_index,
+            encoded: form,
+        });
     }
 
     /// The memory needed for the samples so far, without their lines in the matcher.
-    pub(crate) fn need(&self) -> Need {
-        let logged = size_of_val(&*self.stamps)
-            + size_of_val(&*self.starts)
+    pub(crate) fn memory_need(&self) -> MemoryNeed {
+        let logged = size_of_val(&*self.timestamps)
+            + size_of_val(&*self.start_timestamps)
             + size_of_val(&*self.exemplars)
             + size_of_val(&*self.histograms)
             + self.arena.len()
             + self.histogram_bytes;
-        Need::buffer(self.text.len()) + Need::logged(logged)
+        MemoryNeed::buffer(self.text.len()) + MemoryNeed::logged(logged)
     }
 
     /// Moves the timestamps, exemplars and histograms into `scratch`.
-    pub(crate) fn give(self, scratch: &mut Scratch) {
-        scratch.starts = self.starts;
-        scratch.stamps = self.stamps;
+    pub(crate) fn move_into(self, scratch: &mut Scratch) {
+        scratch.start_timestamps = self.start_timestamps;
+        scratch.timestamps = self.timestamps;
         scratch.exemplars = self.exemplars;
-        scratch.arena = self.arena;
+        scratch.exemplar_labels = self.arena;
         scratch.histograms = self.histograms;
     }
 }
 
 /// Normalises NaN, so that a target cannot inject staleness markers.
 #[inline(always)]
-fn normal(value: f64) -> f64 {
+fn normalise_nan(value: f64) -> f64 {
     if value.is_nan() { NORMAL_NAN } else { value }
 }
 

@@ -21,7 +21,7 @@ use std::collections::{BTreeSet, HashMap, HashSet};
 use std::sync::Arc;
 
 /// An exemplar as exposed: label set, bits of the value, timestamp.
-type Shown = (Vec<(String, String)>, u64, Option<i64>);
+type ExposedExemplar = (Vec<(String, String)>, u64, Option<i64>);
 
 /// The state of one target.
 #[derive(Debug)]
@@ -36,14 +36,14 @@ pub struct Model {
     tracked: BTreeSet<Labels>,
     last_ms: HashMap<Labels, i64>,
     /// The explicit timestamp and the value of the newest sample that has one.
-    last_stamped: HashMap<Labels, (i64, u64)>,
-    last_exemplar: HashMap<Labels, Shown>,
-    reported: bool,
+    last_timestamped: HashMap<Labels, (i64, u64)>,
+    last_exemplar: HashMap<Labels, ExposedExemplar>,
+    has_reported: bool,
 }
 
 /// The state collected while reading one body.
 #[derive(Default)]
-struct Pass {
+struct BodyState {
     total: u32,
     post_relabel: u32,
     added: u32,
@@ -60,10 +60,10 @@ struct Pass {
     tracked: BTreeSet<Labels>,
     last_ms: HashMap<Labels, i64>,
     /// The explicit timestamp and the value of the newest sample that has one.
-    last_stamped: HashMap<Labels, (i64, u64)>,
+    last_timestamped: HashMap<Labels, (i64, u64)>,
     samples: Vec<Sample>,
     exemplars: Vec<ExemplarOf>,
-    last_exemplar: HashMap<Labels, Shown>,
+    last_exemplar: HashMap<Labels, ExposedExemplar>,
 }
 
 impl Model {
@@ -77,9 +77,9 @@ impl Model {
             kinds: HashMap::new(),
             tracked: BTreeSet::new(),
             last_ms: HashMap::new(),
-            last_stamped: HashMap::new(),
+            last_timestamped: HashMap::new(),
             last_exemplar: HashMap::new(),
-            reported: false,
+            has_reported: false,
         }
     }
 
@@ -92,7 +92,7 @@ impl Model {
         if !same {
             self.cache.clear();
             self.last_ms.clear();
-            self.last_stamped.clear();
+            self.last_timestamped.clear();
             self.last_exemplar.clear();
         }
         self.rules = rules;
@@ -105,16 +105,16 @@ impl Model {
             Failure::BodySizeLimit { .. } => -1.0,
             Failure::Other(_) => 0.0,
         };
-        self.nothing_seen(report, Some("failed"), body_bytes)
+        self.empty_scrape(report, Some("failed"), body_bytes)
     }
 
     /// Models the removal of the target, which marks all its series stale.
     #[inline]
     pub fn end_of_run(&mut self, timestamp_ms: i64) -> Option<Record> {
-        if !std::mem::take(&mut self.reported) {
+        if !std::mem::take(&mut self.has_reported) {
             return None;
         }
-        let mut stale = self.go_stale(&BTreeSet::new(), timestamp_ms);
+        let mut stale = self.mark_stale(&BTreeSet::new(), timestamp_ms);
         stale.extend(self.automatic_labels());
         Some(Record {
             stale,
@@ -126,13 +126,13 @@ impl Model {
     #[inline]
     pub fn scrape(&mut self, dialect: Dialect, body: &[u8], report: &Report) -> Record {
         if body.is_empty() {
-            return self.nothing_seen(report, None, 0.0);
+            return self.empty_scrape(report, None, 0.0);
         }
-        let mut pass = Pass {
+        let mut pass = BodyState {
             last_ms: self.last_ms.clone(),
-            last_stamped: self.last_stamped.clone(),
+            last_timestamped: self.last_timestamped.clone(),
             last_exemplar: self.last_exemplar.clone(),
-            ..Pass::default()
+            ..BodyState::default()
         };
         let mut rest = body;
         let mut texts = HashSet::new();
@@ -156,7 +156,7 @@ impl Model {
         if pass.over_limit && pass.error.is_none() {
             pass.error = Some("sample limit");
         }
-        let stale = self.go_stale(&pass.tracked, report.timestamp_ms);
+        let stale = self.mark_stale(&pass.tracked, report.timestamp_ms);
         let mut record = Record {
             stale,
             error: pass.error,
@@ -170,7 +170,7 @@ impl Model {
             for (series, last_ms) in &mut pass.last_ms {
                 *last_ms = (*last_ms).max(self.last_ms.get(series).copied().unwrap_or(i64::MIN));
             }
-            self.last_stamped = pass.last_stamped;
+            self.last_timestamped = pass.last_timestamped;
             self.last_ms = pass.last_ms;
             self.last_ms
                 .retain(|series, _| pass.series.contains(series));
@@ -208,14 +208,14 @@ impl Model {
                 record.samples.push((here.0, value.to_bits(), here.1));
             }
         }
-        self.reported = true;
+        self.has_reported = true;
         record
     }
 
     #[inline]
     fn sample(
         &self,
-        pass: &mut Pass,
+        pass: &mut BodyState,
         dialect: Dialect,
         kind: FamilyKind,
         piece: &Piece<'_>,
@@ -262,13 +262,13 @@ impl Model {
                 pass.dropped[1] += 1;
                 rejected = true;
                 let is_repeat = explicit_ms.as_ref() == last_ms
-                    && pass.last_stamped.get(&labels) == Some(&sample);
+                    && pass.last_timestamped.get(&labels) == Some(&sample);
                 if is_repeat && rules.track_timestamps_staleness {
                     pass.tracked.insert(labels.clone());
                 }
             } else {
                 if explicit_ms.as_ref() > last_ms {
-                    pass.last_stamped.insert(labels.clone(), sample);
+                    pass.last_timestamped.insert(labels.clone(), sample);
                 }
                 appended = true;
                 let newest_ms = last_ms.map_or(timestamp_ms, |&last_ms| last_ms.max(timestamp_ms));
@@ -344,15 +344,15 @@ impl Model {
     }
 
     #[inline]
-    fn nothing_seen(
+    fn empty_scrape(
         &mut self,
         report: &Report,
         error: Option<&'static str>,
         body_bytes: f64,
     ) -> Record {
-        let stale = self.go_stale(&BTreeSet::new(), report.timestamp_ms);
+        let stale = self.mark_stale(&BTreeSet::new(), report.timestamp_ms);
         self.tracked.clear();
-        self.reported = true;
+        self.has_reported = true;
         let up = f64::from(u8::from(error.is_none()));
         let limit = self.rules.sample_limit as f64;
         let values = [
@@ -378,7 +378,7 @@ impl Model {
 
     /// Returns the series to mark stale: those that were tracked and are missing from `now`.
     #[inline]
-    fn go_stale(&mut self, now: &BTreeSet<Labels>, timestamp_ms: i64) -> BTreeSet<Labels> {
+    fn mark_stale(&mut self, now: &BTreeSet<Labels>, timestamp_ms: i64) -> BTreeSet<Labels> {
         let automatic: BTreeSet<_> = self.automatic_labels().into_iter().collect();
         let mut stale: BTreeSet<_> = self.tracked.difference(now).cloned().collect();
         stale.retain(|series| {
@@ -424,7 +424,7 @@ impl Model {
 }
 
 #[inline]
-fn exemplar_of(pass: &mut Pass, series: Labels, exemplar: &Exemplar<'_>, timestamp_ms: i64) {
+fn exemplar_of(pass: &mut BodyState, series: Labels, exemplar: &Exemplar<'_>, timestamp_ms: i64) {
     let mut labels = exposition::exemplar_labels(exemplar.labels);
     labels.retain(|(_, value)| !value.is_empty());
     labels.sort();

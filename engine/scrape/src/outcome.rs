@@ -120,7 +120,7 @@ pub struct Stats {
     pub stale_markers: u32,
 }
 
-/// The result of one scrape, ready for the log. Adding the target and its remote write endpoints
+/// The result of one scrape, ready for the WAL. Adding the target and its remote write endpoints
 /// makes it a `ringscrape_wal::scrape::Scrape`.
 #[derive(Debug, Clone)]
 pub struct Outcome {

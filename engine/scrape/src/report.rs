@@ -1,9 +1,9 @@
 //! Builds the automatic series (`up`, `scrape_*`), and the records for failed scrapes and removed
 //! targets.
 
-use super::change::Tracking;
+use super::change::TrackedLines;
 use super::outcome::{Failure, Outcome, Report, ScrapeError, Stats};
-use super::staleness::{self, Stale};
+use super::staleness::{self, StaleSeries};
 use super::target_state::TargetState;
 use crate::matcher::{Derivation, Tables, extra_series, push_run};
 use std::rc::Rc;
@@ -57,7 +57,7 @@ pub(super) fn without_samples(
     derivation: &Derivation,
     report: &Report,
     automatic_values: &AutomaticValues,
-    stale: Stale,
+    stale: StaleSeries,
     error: Option<ScrapeError>,
     stats: Stats,
 ) -> Outcome {
@@ -98,16 +98,16 @@ pub fn fail(
         ..AutomaticValues::default()
     };
     let error = Some(failure.into());
-    let mut outcome = nothing_seen(tables, state, report, &automatic_values, error);
+    let mut outcome = empty_scrape(tables, state, report, &automatic_values, error);
     if let Some(admitted) = &mut state.admitted {
-        admitted.conclude(&mut outcome, None);
+        admitted.record_outcome(&mut outcome, None);
     }
     outcome
 }
 
 /// Builds the record of an empty or missing body. All tracked series go stale, but the cached lines
 /// are kept for matching the next body.
-pub(super) fn nothing_seen(
+pub(super) fn empty_scrape(
     tables: &mut Tables,
     state: &mut TargetState,
     report: &Report,
@@ -115,8 +115,8 @@ pub(super) fn nothing_seen(
     error: Option<ScrapeError>,
 ) -> Outcome {
     let derivation = state.derivation(tables);
-    let stale = end_all(state, &derivation, report.timestamp_ms);
-    state.reported = true;
+    let stale = mark_all_stale(state, &derivation, report.timestamp_ms);
+    state.has_reported = true;
     without_samples(
         tables,
         state,
@@ -130,13 +130,17 @@ pub(super) fn nothing_seen(
 }
 
 /// Returns staleness markers for all tracked series and stops tracking them.
-fn end_all(state: &mut TargetState, derivation: &Derivation, timestamp_ms: i64) -> Stale {
+fn mark_all_stale(
+    state: &mut TargetState,
+    derivation: &Derivation,
+    timestamp_ms: i64,
+) -> StaleSeries {
     let layout = state.layout.clone();
-    let before = layout.as_deref().map(|layout| Tracking {
+    let before = layout.as_deref().map(|layout| TrackedLines {
         layout,
         to: state.tracked_to,
         except: &state.rare.untracked,
-        stamped: state.tracked_stamped,
+        includes_timestamped: state.tracks_timestamped,
     });
     let stale = staleness::end_all_series(
         before.as_ref(),
@@ -147,19 +151,21 @@ fn end_all(state: &mut TargetState, derivation: &Derivation, timestamp_ms: i64) 
         timestamp_ms,
     );
     if let Some(layout) = &layout {
-        if stale.raw.len() == layout.kept as usize && state.rare.written_each_ms.is_none() {
+        if stale.line_indices.len() == layout.kept as usize
+            && state.rare.written_per_line_ms.is_none()
+        {
             state.written_ms = timestamp_ms;
         } else {
-            let mut each: Box<[i64]> = match state.rare.written_each_ms.take() {
+            let mut each: Box<[i64]> = match state.rare.written_per_line_ms.take() {
                 Some(each) => each,
                 None => vec![state.written_ms; layout.len() as usize].into(),
             };
-            for &raw in &stale.raw {
-                each[layout.canonical(raw) as usize] = timestamp_ms;
+            for &line_index in &stale.line_indices {
+                each[layout.first_line_of_series(line_index) as usize] = timestamp_ms;
             }
-            state.rare.written_each_ms = Some(each);
+            state.rare.written_per_line_ms = Some(each);
         }
-        state.note_markers(layout, &stale.raw, timestamp_ms);
+        state.note_markers(layout, &stale.line_indices, timestamp_ms);
     }
     state.tracked_to = 0;
     state.rare.untracked.clear();
@@ -176,15 +182,15 @@ pub fn end_of_run(
     state: &mut TargetState,
     timestamp_ms: i64,
 ) -> Option<Outcome> {
-    if !state.reported && state.rare.restored.is_empty() {
+    if !state.has_reported && state.rare.restored.is_empty() {
         return None;
     }
     let derivation: Rc<Derivation> = state.derivation(tables);
-    let mut stale = end_all(state, &derivation, timestamp_ms);
+    let mut stale = mark_all_stale(state, &derivation, timestamp_ms);
     let automatic = &derivation.automatic;
     let count = automatic.labels.count();
     push_run(&mut stale.runs, automatic, 0, count);
-    state.reported = false;
+    state.has_reported = false;
     Some(Outcome {
         timestamp_ms,
         layout: derivation.empty_layout.clone(),

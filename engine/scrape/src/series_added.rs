@@ -6,16 +6,16 @@
 //!
 //! Source: Prometheus scrape/scrape.go `scrapeCache`.
 
-use super::change::Change;
+use super::change::LayoutDiff;
 use super::target_state::TargetState;
 use crate::matcher::template::write_identity;
-use crate::matcher::{Layout, SeriesHasher, Source};
+use crate::matcher::{Layout, LineSource, SeriesHasher};
 use ringscrape_wal::definition::Block;
 use std::collections::HashSet;
 
 /// The series added by a scrape.
 #[derive(Debug, Default)]
-pub(super) struct Added {
+pub(super) struct AddedSeries {
     /// The value of `scrape_series_added`.
     pub(super) count: u32,
     /// The ascending ranges of lines in the new layout whose samples were not appended, so that
@@ -26,13 +26,13 @@ pub(super) struct Added {
 /// Counts the added series. Samples from line `to` on were not appended, nor were those in
 /// `rejected`. Lines from `seen` on are not from this body, but retained from the previous layout.
 pub(super) fn count(
-    change: &Change<'_>,
+    change: &LayoutDiff<'_>,
     state: &TargetState,
     seen: u32,
     to: u32,
     rejected: &[u32],
-) -> Added {
-    let mut added = Added::default();
+) -> AddedSeries {
+    let mut added = AddedSeries::default();
     let unknown_ranges = candidates(change, state);
     if unknown_ranges.is_empty() {
         return added;
@@ -40,7 +40,7 @@ pub(super) fn count(
     let new = change.new;
     let known = KnownLines::new(change, state, seen);
     let taken_over = taken_over(state);
-    let repeated = !new.collisions.same.is_empty();
+    let repeated = !new.collisions.repeats.is_empty();
     if let [(from, end)] = unknown_ranges[..]
         && known.is_empty()
         && taken_over.is_empty()
@@ -54,29 +54,32 @@ pub(super) fn count(
     // Identical lines within one body count only once.
     let mut first_seen = HashSet::new();
     for (from, end) in unknown_ranges {
-        for raw in from..end {
-            let Some((block, kept)) = new.kept(raw) else {
+        for line_index in from..end {
+            let Some((block, kept)) = new.kept(line_index) else {
                 continue;
             };
-            if known.contains(change, raw)
+            if known.contains(change, line_index)
                 || (!taken_over.is_empty() && taken_over.contains(&identity(state, block, kept)))
             {
                 continue;
             }
-            let line = || line(change, new, raw);
+            let line = || line(change, new, line_index);
             if repeated && line().is_some_and(|line| first_seen.contains(&line)) {
                 continue;
             }
-            let again = new.collisions.get(raw).is_some_and(|same| same.again);
-            if raw < to && !again && rejected.binary_search(&raw).is_err() {
+            let again = new
+                .collisions
+                .get(line_index)
+                .is_some_and(|same| same.is_exact_repeat);
+            if line_index < to && !again && rejected.binary_search(&line_index).is_err() {
                 if repeated {
                     first_seen.extend(line());
                 }
                 added.count += 1;
             } else {
                 match added.counts_as_added.last_mut() {
-                    Some(last) if last.1 == raw => last.1 += 1,
-                    _ => added.counts_as_added.push((raw, raw + 1)),
+                    Some(last) if last.1 == line_index => last.1 += 1,
+                    _ => added.counts_as_added.push((line_index, line_index + 1)),
                 }
             }
         }
@@ -101,15 +104,16 @@ fn identity(state: &TargetState, block: &Block, kept: u32) -> Vec<u8> {
 }
 
 /// The ascending ranges of lines in the new layout that may count as added.
-fn candidates(change: &Change<'_>, state: &TargetState) -> Vec<(u32, u32)> {
+fn candidates(change: &LayoutDiff<'_>, state: &TargetState) -> Vec<(u32, u32)> {
     let mut ranges = Vec::new();
     for segment in change.segments {
-        let Source::Old(from) = segment.source else {
+        let LineSource::Old(from) = segment.source else {
             ranges.push((segment.at, segment.at + segment.len));
             continue;
         };
         for &(low, high) in &state.rare.counts_as_added {
-            let (low, high) = (low.max(from), high.min(from + segment.len));
+            let low = low.max(from);
+            let high = high.min(from + segment.len);
             if low < high {
                 ranges.push((segment.at + low - from, segment.at + high - from));
             }
@@ -121,23 +125,25 @@ fn candidates(change: &Change<'_>, state: &TargetState) -> Vec<(u32, u32)> {
 /// A sample line's exposed series text and its encoded final labels.
 type Line = (Vec<u8>, Vec<u8>);
 
-fn line(change: &Change<'_>, layout: &Layout, raw: u32) -> Option<Line> {
-    let (block, kept) = layout.kept(raw)?;
+fn line(change: &LayoutDiff<'_>, layout: &Layout, line_index: u32) -> Option<Line> {
+    let (block, kept) = layout.kept(line_index)?;
     let mut identity = Vec::new();
     write_identity(block, kept, Some(change.target), &mut identity);
     let mut text = Vec::new();
-    let text = layout.series(raw, &mut text).to_vec();
+    let text = layout.series(line_index, &mut text).to_vec();
     Some((text, identity))
 }
 
 /// A hash of sample line `raw` that is equal for lines with the same exposed text and final labels,
 /// whether in the previous or the current body. `None` if relabelling dropped the line.
-fn line_hash(change: &Change<'_>, layout: &Layout, raw: u32) -> Option<u64> {
-    let labels_hash = layout.labels_hash(raw, &SeriesHasher::default())?;
-    Some(match change.by_labels {
+fn line_hash(change: &LayoutDiff<'_>, layout: &Layout, line_index: u32) -> Option<u64> {
+    let labels_hash = layout.labels_hash(line_index, &SeriesHasher::default())?;
+    Some(match change.compares_labels {
         // Hash the exposed text rather than the labels, because several lines may have the same
         // labels, or a line's labels may have changed.
-        true => change.hasher.hash_one(layout.series(raw, &mut Vec::new())),
+        true => change
+            .hasher
+            .hash_one(layout.series(line_index, &mut Vec::new())),
         // Use the stored hash of the labels. Hashing the text would mean rebuilding it if it was
         // dropped to save memory.
         false => labels_hash.into(),
@@ -152,43 +158,43 @@ struct KnownLines {
 }
 
 impl KnownLines {
-    fn new(change: &Change<'_>, state: &TargetState, seen: u32) -> Self {
+    fn new(change: &LayoutDiff<'_>, state: &TargetState, seen: u32) -> Self {
         let mut known = Self { lines: Vec::new() };
         let Some(old) = change.old else {
             return known;
         };
-        let is_known = |raw: u32| {
+        let is_known = |line_index: u32| {
             let next = state
                 .rare
                 .counts_as_added
-                .partition_point(|&(_, to)| to <= raw);
+                .partition_point(|&(_, to)| to <= line_index);
             let counts_as_added = state
                 .rare
                 .counts_as_added
                 .get(next)
-                .is_some_and(|&(from, _)| from <= raw);
+                .is_some_and(|&(from, _)| from <= line_index);
             !counts_as_added
         };
-        let mut add = |raw: u32| {
-            if is_known(raw)
-                && let Some(hash) = line_hash(change, old, raw)
+        let mut add = |line_index: u32| {
+            if is_known(line_index)
+                && let Some(hash) = line_hash(change, old, line_index)
             {
-                known.lines.push((hash, raw));
+                known.lines.push((hash, line_index));
             }
         };
         let kept_on = change
             .segments
             .iter()
             .filter_map(|segment| match segment.source {
-                Source::Old(from) if segment.at >= seen => Some((from, from + segment.len)),
+                LineSource::Old(from) if segment.at >= seen => Some((from, from + segment.len)),
                 _ => None,
             });
-        for (from, to) in change.removed().into_iter().chain(kept_on) {
+        for (from, to) in change.removed_ranges().into_iter().chain(kept_on) {
             (from..to).for_each(&mut add);
         }
-        for same in &change.new.collisions.same {
-            for raw in [same.first, same.raw] {
-                if let Some(text) = change.old_index_of(raw) {
+        for same in &change.new.collisions.repeats {
+            for line_index in [same.first, same.line_index] {
+                if let Some(text) = change.old_index_of(line_index) {
                     add(text);
                 }
             }
@@ -202,18 +208,18 @@ impl KnownLines {
     }
 
     /// Whether the line at `raw` of the new layout equals one of the known lines.
-    fn contains(&self, change: &Change<'_>, raw: u32) -> bool {
+    fn contains(&self, change: &LayoutDiff<'_>, line_index: u32) -> bool {
         if self.is_empty() {
             return false;
         }
-        let Some(hash) = line_hash(change, change.new, raw) else {
+        let Some(hash) = line_hash(change, change.new, line_index) else {
             return false;
         };
         let first = self.lines.partition_point(|&(have, _)| have < hash);
         let equal = self.lines[first..]
             .iter()
             .take_while(|&&(have, _)| have == hash);
-        let mut known = equal.filter_map(|&(_, raw)| line(change, change.old?, raw));
-        known.any(|known| Some(known) == line(change, change.new, raw))
+        let mut known = equal.filter_map(|&(_, line_index)| line(change, change.old?, line_index));
+        known.any(|known| Some(known) == line(change, change.new, line_index))
     }
 }

@@ -4,10 +4,10 @@
 //! Series are compared by their final labels, not by text. A changed HELP line, a moved line or a
 //! changed rule does not by itself make a series stale.
 
-use super::change::{Change, Tracking};
-use super::last_times::LastTimes;
+use super::change::{LayoutDiff, TrackedLines};
+use super::last_times::LastTimestamps;
 use crate::matcher::template::write_identity;
-use crate::matcher::{Layout, SeriesHasher, Source, push_run};
+use crate::matcher::{Layout, LineSource, SeriesHasher, push_run};
 use ringscrape_wal::definition::{Block, Run, Target};
 use std::collections::HashSet;
 use std::sync::Arc;
@@ -15,26 +15,26 @@ use std::sync::Arc;
 /// A tracked series that may need a staleness marker.
 struct Candidate<'a> {
     /// The index of the series' line in the old layout, or `None` if the series was restored from
-    /// the log.
-    raw: Option<u32>,
+    /// the WAL.
+    line_index: Option<u32>,
     block: &'a Arc<Block>,
     kept: u32,
 }
 
 /// The series that a scrape marks stale.
 #[derive(Debug, Default)]
-pub(super) struct Stale {
+pub(super) struct StaleSeries {
     pub(super) runs: Vec<Run>,
     pub(super) count: u32,
     /// For the stale series that have a line in the previous body, the indices of these lines, in
     /// ascending order.
-    pub(super) raw: Vec<u32>,
+    pub(super) line_indices: Vec<u32>,
 }
 
-impl Stale {
-    /// Sorts and merges the ranges of stale series (`runs`) if the log stores the series in a
+impl StaleSeries {
+    /// Sorts and merges the ranges of stale series (`runs`) if the WAL stores the series in a
     /// different order from the body.
-    fn in_block_order(mut self, before: Option<&Tracking<'_>>) -> Self {
+    fn in_block_order(mut self, before: Option<&TrackedLines<'_>>) -> Self {
         if before.is_some_and(|before| before.layout.is_sorted_by_block()) {
             self.runs
                 .sort_unstable_by_key(|run| (run.block.id, run.from));
@@ -52,7 +52,7 @@ impl Stale {
             candidate.kept,
             candidate.kept + 1,
         );
-        self.raw.extend(candidate.raw);
+        self.line_indices.extend(candidate.line_index);
         self.count += 1;
     }
 }
@@ -61,37 +61,37 @@ impl Stale {
 /// holds the last explicit timestamp of each old series. A series is left out if its staleness
 /// marker would not be newer than that timestamp, because the marker would be rejected.
 pub(super) fn ended_series(
-    change: &Change<'_>,
-    before: Option<&Tracking<'_>>,
+    change: &LayoutDiff<'_>,
+    before: Option<&TrackedLines<'_>>,
     restored: &[Run],
-    after: &Tracking<'_>,
-    times: &LastTimes,
+    after: &TrackedLines<'_>,
+    times: &LastTimestamps,
     timestamp_ms: i64,
-) -> Stale {
+) -> StaleSeries {
     let mut candidates = Vec::new();
     if let Some(before) = before {
-        gone(change, before, after, &mut candidates);
+        collect_disappeared(change, before, after, &mut candidates);
     }
     restored_candidates(restored, &mut candidates);
     if candidates.is_empty() {
-        return Stale::default();
+        return StaleSeries::default();
     }
-    let recheck_all = change.relabelled || !restored.is_empty();
+    let recheck_all = change.have_rules_changed || !restored.is_empty();
     let mut successors = successors(change, before, after, recheck_all);
     let old = change.old.filter(|_| !recheck_all);
     if let Some(old) = old {
         retain_equal_hashes(change, old, &candidates, &mut successors);
     }
-    let are_distinct = |old: &Layout| old.collisions.same.is_empty() && !old.exposes_automatic();
+    let are_distinct = |old: &Layout| old.collisions.repeats.is_empty() && !old.exposes_automatic();
     let ends = match successors.is_empty() && old.is_some_and(are_distinct) {
         true => vec![true; candidates.len()],
         false => compare_labels(change, &candidates, &successors),
     };
-    let mut stale = Stale::default();
+    let mut stale = StaleSeries::default();
     for (candidate, _) in candidates.iter().zip(&ends).filter(|(_, ends)| **ends) {
-        let last_ms = candidate.raw.and_then(|raw| {
-            let canonical = change.old.map(|old| old.canonical(raw));
-            canonical.and_then(|raw| times.get(raw))
+        let last_ms = candidate.line_index.and_then(|line_index| {
+            let canonical = change.old.map(|old| old.first_line_of_series(line_index));
+            canonical.and_then(|line_index| times.get(line_index))
         });
         if last_ms.is_none_or(|last_ms| last_ms < timestamp_ms) {
             stale.push(candidate);
@@ -103,33 +103,37 @@ pub(super) fn ended_series(
 /// The tracked lines of the current body that may have the same labels as a series that seems to
 /// have disappeared. If one does, that series gets no staleness marker.
 fn successors(
-    change: &Change<'_>,
-    before: Option<&Tracking<'_>>,
-    after: &Tracking<'_>,
+    change: &LayoutDiff<'_>,
+    before: Option<&TrackedLines<'_>>,
+    after: &TrackedLines<'_>,
     recheck_all: bool,
 ) -> Vec<u32> {
     let before = before.filter(|_| !recheck_all);
     let mut lines = Vec::new();
     for segment in change.segments {
         match (segment.source, before) {
-            (Source::Old(from), Some(before)) => {
+            (LineSource::Old(from), Some(before)) => {
                 let untracked = before.untracked(from, from + segment.len);
-                lines.extend(untracked.iter().map(|raw| segment.at + (raw - from)));
+                lines.extend(
+                    untracked
+                        .iter()
+                        .map(|line_index| segment.at + (line_index - from)),
+                );
             }
             _ => lines.extend(segment.at..segment.at + segment.len),
         }
     }
-    let repeated = before.iter().flat_map(|old| &old.layout.collisions.same);
-    let repeated = repeated.flat_map(|same| [same.first, same.raw]);
-    lines.extend(repeated.filter_map(|raw| change.new_index_of(raw)));
-    lines.retain(|raw| after.contains(*raw));
+    let repeated = before.iter().flat_map(|old| &old.layout.collisions.repeats);
+    let repeated = repeated.flat_map(|same| [same.first, same.line_index]);
+    lines.extend(repeated.filter_map(|line_index| change.new_index_of(line_index)));
+    lines.retain(|line_index| after.contains(*line_index));
     lines
 }
 
 /// Keeps the `successors` that have the hash of one of the `candidates`, which are lines of `old`.
 /// Usually none is left, and no labels have to be read.
 fn retain_equal_hashes(
-    change: &Change<'_>,
+    change: &LayoutDiff<'_>,
     old: &Layout,
     candidates: &[Candidate<'_>],
     successors: &mut Vec<u32>,
@@ -139,19 +143,20 @@ fn retain_equal_hashes(
     hashes.extend(
         candidates
             .iter()
-            .map(|own| old.labels_hash(own.raw?, &hasher)),
+            .map(|candidate| old.labels_hash(candidate.line_index?, &hasher)),
     );
-    successors.retain(|raw| hashes.contains(&change.new.labels_hash(*raw, &hasher)));
+    successors.retain(|line_index| hashes.contains(&change.new.labels_hash(*line_index, &hasher)));
 }
 
 /// For each candidate, whether it goes stale because neither a line in `successors` nor an
 /// automatic series has its labels.
 fn compare_labels(
-    change: &Change<'_>,
+    change: &LayoutDiff<'_>,
     candidates: &[Candidate<'_>],
     successors: &[u32],
 ) -> Vec<bool> {
-    let (mut bytes, mut other) = (Vec::new(), Vec::new());
+    let mut bytes = Vec::new();
+    let mut other = Vec::new();
     let mut by_hash: Vec<(u64, usize)> = Vec::with_capacity(candidates.len());
     for (number, candidate) in candidates.iter().enumerate() {
         let hash = change.series_hash(candidate.block, candidate.kept, &mut bytes);
@@ -160,7 +165,7 @@ fn compare_labels(
     by_hash.sort_unstable();
     let mut ends = vec![true; candidates.len()];
     // Mark each series stale only once. It can be a candidate twice: if it was both restored from
-    // the log and seen in the previous body, or if it had several lines with different timestamps.
+    // the WAL and seen in the previous body, or if it had several lines with different timestamps.
     for equal in by_hash.chunk_by(|a, b| a.0 == b.0) {
         for (place, &(_, number)) in equal.iter().enumerate().skip(1) {
             let candidate = &candidates[number];
@@ -190,7 +195,10 @@ fn compare_labels(
     for index in 0..automatic.labels.count() {
         survives(automatic, index);
     }
-    for (block, kept) in successors.iter().filter_map(|&raw| change.new.kept(raw)) {
+    for (block, kept) in successors
+        .iter()
+        .filter_map(|&line_index| change.new.kept(line_index))
+    {
         survives(block, kept);
     }
     ends
@@ -199,14 +207,14 @@ fn compare_labels(
 /// Marks all tracked series stale, except the automatic ones (`up`, `scrape_*`). A series is left
 /// out if the marker would not be newer than its last explicit timestamp in `times`.
 pub(super) fn end_all_series(
-    before: Option<&Tracking<'_>>,
+    before: Option<&TrackedLines<'_>>,
     restored: &[Run],
     automatic: &Block,
     target: &Target,
-    times: &LastTimes,
+    times: &LastTimestamps,
     timestamp_ms: i64,
-) -> Stale {
-    let mut stale = Stale::default();
+) -> StaleSeries {
+    let mut stale = StaleSeries::default();
     let mut seen = HashSet::new();
     let identity = |block: &Block, kept: u32| {
         let mut bytes = Vec::new();
@@ -217,30 +225,39 @@ pub(super) fn end_all_series(
     let automatic: Vec<_> = (0..count).map(|index| identity(automatic, index)).collect();
     if let Some(before) = before {
         let exposes_automatic = before.layout.exposes_automatic();
-        for raw in 0..before.to {
-            let Some((block, kept)) = before.series(raw) else {
+        for line_index in 0..before.to {
+            let Some((block, kept)) = before.series(line_index) else {
                 continue;
             };
             if exposes_automatic && automatic.contains(&identity(block, kept)) {
                 continue;
             }
-            let canonical = before.layout.canonical(raw);
-            if before.layout.collisions.same.is_empty() || seen.insert(canonical) {
+            let canonical = before.layout.first_line_of_series(line_index);
+            if before.layout.collisions.repeats.is_empty() || seen.insert(canonical) {
                 let last_ms = times.get(canonical);
                 if last_ms.is_none_or(|last_ms| last_ms < timestamp_ms) {
-                    let raw = Some(raw);
-                    stale.push(&Candidate { raw, block, kept });
+                    let line_index = Some(line_index);
+                    stale.push(&Candidate {
+                        line_index,
+                        block,
+                        kept,
+                    });
                 }
             }
         }
     }
-    // Series restored from the log or a handover are held only until the first scrape, so they
+    // Series restored from the WAL or a handover are held only until the first scrape, so they
     // cannot duplicate the series of a previous body.
     for run in restored {
         for kept in run.from..run.to {
             if !automatic.contains(&identity(&run.block, kept)) {
-                let (raw, block) = (None, &run.block);
-                stale.push(&Candidate { raw, block, kept });
+                let line_index = None;
+                let block = &run.block;
+                stale.push(&Candidate {
+                    line_index,
+                    block,
+                    kept,
+                });
             }
         }
     }
@@ -249,44 +266,50 @@ pub(super) fn end_all_series(
 
 /// Collects the previous body's lines that were tracked for staleness and are now missing or no
 /// longer tracked. If the rules changed, collects all lines that were tracked.
-fn gone<'a>(
-    change: &Change<'_>,
-    before: &'a Tracking<'_>,
-    after: &Tracking<'_>,
+fn collect_disappeared<'a>(
+    change: &LayoutDiff<'_>,
+    before: &'a TrackedLines<'_>,
+    after: &TrackedLines<'_>,
     candidates: &mut Vec<Candidate<'a>>,
 ) {
-    let mut push = |raw: u32| {
-        if let Some((block, kept)) = before.series(raw) {
-            let raw = Some(raw);
-            candidates.push(Candidate { raw, block, kept });
+    let mut push = |line_index: u32| {
+        if let Some((block, kept)) = before.series(line_index) {
+            let line_index = Some(line_index);
+            candidates.push(Candidate {
+                line_index,
+                block,
+                kept,
+            });
         }
     };
-    if change.relabelled {
+    if change.have_rules_changed {
         (0..before.to).for_each(push);
         return;
     }
-    if change.is_empty() && (before.to, before.stamped) == (after.to, after.stamped) {
+    if change.is_empty()
+        && (before.to, before.includes_timestamped) == (after.to, after.includes_timestamped)
+    {
         after.except.iter().copied().for_each(push);
         return;
     }
-    for (from, to) in change.removed() {
+    for (from, to) in change.removed_ranges() {
         (from..to).for_each(&mut push);
     }
     for segment in change.segments {
-        let Source::Old(from) = segment.source else {
+        let LineSource::Old(from) = segment.source else {
             continue;
         };
-        for raw in after.untracked(segment.at, segment.at + segment.len) {
-            push(from + (raw - segment.at));
+        for line_index in after.untracked(segment.at, segment.at + segment.len) {
+            push(from + (line_index - segment.at));
         }
     }
-    candidates.sort_by_key(|candidate| candidate.raw);
+    candidates.sort_by_key(|candidate| candidate.line_index);
 }
 
 fn restored_candidates<'a>(restored: &'a [Run], candidates: &mut Vec<Candidate<'a>>) {
     for run in restored {
         candidates.extend((run.from..run.to).map(|kept| Candidate {
-            raw: None,
+            line_index: None,
             block: &run.block,
             kept,
         }));

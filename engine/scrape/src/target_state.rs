@@ -1,10 +1,10 @@
 //! The state that a target keeps between scrapes: the lines of its last body, and the series that
 //! get a staleness marker when they disappear.
 
-use crate::admission::Admitted;
+use crate::admission::AdmissionState;
 use crate::matcher::{Derivation, Layout, SeriesRules, Tables, push_run};
 use crate::outcome::{NEVER_MS, Outcome};
-use crate::rare_state::RareOnDemand;
+use crate::rare_state::LazyRareState;
 use ringscrape_model::settings::ScrapeRules;
 use ringscrape_wal::definition as wal;
 use ringscrape_wal::scrape::{Scrape, Sides};
@@ -29,39 +29,39 @@ pub struct TargetState {
     /// Sample lines at or after this index are not tracked for staleness.
     pub(super) tracked_to: u32,
     /// Whether lines with an explicit timestamp are tracked for staleness too.
-    pub(super) tracked_stamped: bool,
+    pub(super) tracks_timestamped: bool,
     /// Whether the layout comes from a scrape whose body was invalid or over a limit.
-    pub(super) patched: bool,
+    pub(super) is_from_failed_scrape: bool,
     /// When a sample or staleness marker was last written for the lines without an explicit
     /// timestamp.
     pub(super) written_ms: i64,
     /// The number of sample lines in the last successful scrape that had a body.
     pub(super) successful_len: u32,
     /// Whether any scrape has been recorded, so that the automatic series (`up`, `scrape_*`) exist.
-    pub(super) reported: bool,
-    pub(super) rare: RareOnDemand,
+    pub(super) has_reported: bool,
+    pub(super) rare: LazyRareState,
     /// Set if the target has a limit on series.
-    pub(super) admitted: Option<Box<Admitted>>,
+    pub(super) admitted: Option<Box<AdmissionState>>,
 }
 
 impl TargetState {
     /// Creates the state of a target that has not been scraped yet.
     pub fn new(target: Arc<wal::Target>, rules: Arc<ScrapeRules>) -> Self {
         let mut state = Self {
-            admitted: Admitted::under(&rules, None),
+            admitted: AdmissionState::for_rules(&rules, None),
             target,
             rules,
             derivation: None,
             layout: None,
             tracked_to: 0,
-            tracked_stamped: false,
-            patched: false,
+            tracks_timestamped: false,
+            is_from_failed_scrape: false,
             written_ms: NEVER_MS,
             successful_len: 0,
-            reported: false,
-            rare: RareOnDemand::default(),
+            has_reported: false,
+            rare: LazyRareState::default(),
         };
-        state.rare.oversized = oversized(&state.target, &state.rules);
+        state.rare.oversized_labels = oversized_labels(&state.target, &state.rules);
         state.free_unused();
         state
     }
@@ -99,27 +99,28 @@ impl TargetState {
             self.rare.times.clear();
             self.rare.exemplars.clear();
             self.written_ms = NEVER_MS;
-            self.rare.written_each_ms = None;
+            self.rare.written_per_line_ms = None;
         }
-        self.rare.oversized = oversized(&self.target, &rules);
+        self.rare.oversized_labels = oversized_labels(&self.target, &rules);
         let had_limit = self.admitted.is_some();
-        self.admitted = Admitted::under(&rules, self.admitted.take());
+        self.admitted = AdmissionState::for_rules(&rules, self.admitted.take());
         if !had_limit
-            && !self.patched
+            && !self.is_from_failed_scrape
             && let Some(admitted) = &mut self.admitted
             && let Some(layout) = &self.layout
         {
-            // Otherwise a new budget would go to the targets that happen to be scraped first.
-            admitted.hold(layout.logged().layout.clone());
+            // Admit the existing series, or a new budget would go to the targets that happen to be
+            // scraped first.
+            admitted.admit_existing(layout.record_plan().layout.clone());
         }
         self.rules = rules;
         self.derivation = None;
     }
 
-    /// Restores the tracked series from the target's last record in the log. Returns `false` and
+    /// Restores the tracked series from the target's last record in the WAL. Returns `false` and
     /// does nothing after the first scrape, or if the record's target has different labels.
     pub fn restore(&mut self, scrape: &Scrape) -> bool {
-        if self.reported || scrape.target.series_labels() != self.target.series_labels() {
+        if self.has_reported || scrape.target.series_labels() != self.target.series_labels() {
             return false;
         }
         self.rare.taken_over.clear();
@@ -163,8 +164,8 @@ impl TargetState {
         true
     }
 
-    /// Returns a record to log before `outcome`, with a sample of 0 at the start timestamp of each
-    /// series that has just started, if the job enables these zero samples. Call it for every
+    /// Returns a record to write before `outcome`, with a sample of 0 at the start timestamp of
+    /// each series that has just started, if the job enables these zero samples. Call it for every
     /// scrape. If they are enabled, it also strips the start timestamps from `outcome`, unless the
     /// job stores start timestamps.
     pub fn zero_samples(&mut self, outcome: &mut Outcome) -> Option<Outcome> {
@@ -196,35 +197,35 @@ impl TargetState {
     /// Whether the target is in its steady state: every line is tracked for staleness, none is new
     /// for `scrape_series_added`, and nothing is left over from a failed scrape, a restart or
     /// explicit timestamps.
-    pub(super) fn is_plain(&self) -> bool {
+    pub(super) fn is_steady(&self) -> bool {
         let len = self.layout.as_ref().map_or(0, |layout| layout.len());
         self.tracked_to == len
-            && !self.patched
+            && !self.is_from_failed_scrape
             && self.rare.untracked.is_empty()
             && self.rare.counts_as_added.is_empty()
             && self.rare.restored.is_empty()
             && self.rare.times.is_empty()
-            && self.rare.written_each_ms.is_none()
+            && self.rare.written_per_line_ms.is_none()
     }
 
     /// For each stale series that has explicit timestamps, records the time of its staleness marker
     /// as its last timestamp. `stale` holds indices of sample lines.
     pub(super) fn note_markers(&mut self, layout: &Layout, stale: &[u32], timestamp_ms: i64) {
-        if layout.stamped.is_empty() && self.rare.times.is_empty() {
+        if layout.timestamped.is_empty() && self.rare.times.is_empty() {
             return;
         }
-        for &raw in stale {
-            let series = layout.canonical(raw);
-            if layout.is_stamped(raw) || self.rare.times.get(series).is_some() {
+        for &line_index in stale {
+            let series = layout.first_line_of_series(line_index);
+            if layout.has_timestamp(line_index) || self.rare.times.get(series).is_some() {
                 self.rare.times.set(series, timestamp_ms);
             }
         }
     }
 
     /// When the series of sample line `raw`, which has no explicit timestamp, was last written.
-    pub(super) fn written_ms(&self, raw: u32) -> Option<i64> {
-        let written = match &self.rare.written_each_ms {
-            Some(each) => each[raw as usize],
+    pub(super) fn written_ms(&self, line_index: u32) -> Option<i64> {
+        let written = match &self.rare.written_per_line_ms {
+            Some(each) => each[line_index as usize],
             None => self.written_ms,
         };
         (written != NEVER_MS).then_some(written)
@@ -238,40 +239,41 @@ impl TargetState {
         self.rare.free_if_empty();
     }
 
-    /// Exchanges the target's labels and key. Whoever takes them away between scrapes must put
-    /// equal ones back, with the same id. Only the attributes may change, with a new id.
+    /// Replaces the target's labels and key, and returns the old ones. A caller that takes them out
+    /// between scrapes must put back equal ones with the same ID. Only the attributes may change,
+    /// and then the ID must be new.
     pub fn replace_target(&mut self, target: Arc<wal::Target>) -> Arc<wal::Target> {
         std::mem::replace(&mut self.target, target)
     }
 
-    /// The series that have a place, if the target has a limit on series.
-    pub fn admitted(&self) -> Option<&Admitted> {
+    /// The admission state, if the target has a series limit.
+    pub fn admitted(&self) -> Option<&AdmissionState> {
         self.admitted.as_deref()
     }
 
-    /// Like [`TargetState::restore`], but only gives the series their places under a limit. The
-    /// list may be out of date, so it must cause no staleness markers.
-    pub fn restore_places(&mut self, scrape: &Scrape) {
+    /// Like [`TargetState::restore`], but only marks the series as admitted under the series limit.
+    /// The list may be out of date, so it must cause no staleness markers.
+    pub fn restore_admitted(&mut self, scrape: &Scrape) {
         if let Some(admitted) = &mut self.admitted
-            && !self.reported
+            && !self.has_reported
             && scrape.target.series_labels() == self.target.series_labels()
         {
             admitted.inherit(scrape);
         }
     }
 
-    /// Lets the series of an older record go first in the next successful scrape, also before those
-    /// that have a place now. Does nothing if the record's target has different labels.
-    pub fn claim_places(&mut self, record: Arc<Scrape>) {
+    /// Admits the series of an older record first in the next successful scrape, even ahead of the
+    /// currently admitted series. Does nothing if the record's target has different labels.
+    pub fn prioritise_series(&mut self, record: Arc<Scrape>) {
         if let Some(admitted) = &mut self.admitted
             && record.target.series_labels() == self.target.series_labels()
         {
-            admitted.set_claim(record);
+            admitted.set_priority_record(record);
         }
     }
 
-    /// Like [`TargetState::admitted`], for changes.
-    pub fn admitted_mut(&mut self) -> Option<&mut Admitted> {
+    /// Like [`TargetState::admitted`], but mutable.
+    pub fn admitted_mut(&mut self) -> Option<&mut AdmissionState> {
         self.admitted.as_deref_mut()
     }
 
@@ -280,19 +282,19 @@ impl TargetState {
     pub fn forget_times(&mut self) {
         self.rare.times.clear();
         self.written_ms = NEVER_MS;
-        self.rare.written_each_ms = None;
+        self.rare.written_per_line_ms = None;
     }
 
     /// Frees the lines of the last body. Call it only after `fail`, which has ended their series.
     pub fn forget_lines(&mut self) {
         *self = Self {
-            reported: self.reported,
+            has_reported: self.has_reported,
             ..Self::new(self.target.clone(), self.rules.clone())
         };
     }
 }
 
-fn oversized(target: &wal::Target, rules: &ScrapeRules) -> Vec<u16> {
+fn oversized_labels(target: &wal::Target, rules: &ScrapeRules) -> Vec<u16> {
     let limit = rules.label_value_length_limit;
     let labels = target.series_labels().iter().enumerate();
     labels

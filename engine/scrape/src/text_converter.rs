@@ -1,24 +1,25 @@
 //! Rewrites a text body before its lines are compared with the previous scrape: converts classic
 //! histograms to native ones, and `_created` series to start timestamps.
 //!
-//! The line that the matcher expects next remembers which lines of the body led to it. These are
-//! compared, and only others are parsed.
+//! Each output line remembers the lines of the body from which it was generated (its *sources*).
+//! The body is compared with the sources of the next expected line, and only lines that differ are
+//! parsed.
 //!
 //! Source of the semantics: Prometheus model/textparse, nhcbparse.go and openmetricsparse.go.
 
 mod family;
 
 use crate::line_buffer::LineBuffer;
-use crate::matcher::{BodyError, HistogramFault, Matcher, RawExemplar, Scratch, Sources};
-use crate::need::Need;
-use crate::protobuf::nhcb::Classic;
+use crate::matcher::{BodyError, HistogramError, Matcher, RawExemplar, Scratch, Sources};
+use crate::memory_need::MemoryNeed;
+use crate::protobuf::nhcb::ClassicHistogram;
 use crate::source_line::{Role, SourceLine};
 use ahash::{AHashMap, RandomState};
-use family::Family;
+use family::CurrentFamily;
 use ringscrape_exposition::{self as exposition, Dialect, Next, ValueLine};
 use ringscrape_model::settings::ScrapeRules;
 
-/// A line remembers at most this many of the lines that led to it.
+/// An output line remembers at most this many source lines.
 const SOURCES_MAX: usize = 1024;
 /// A longer line is not remembered, since it may be compared with each new line that comes.
 const SOURCE_BYTES_MAX: usize = 4096;
@@ -29,14 +30,15 @@ pub(crate) struct TextConverter {
     dialect: Dialect,
     keeps_classic: bool,
     buckets_max: u64,
-    reads_starts: bool,
-    /// Its text holds the comments that wait for the next line.
+    reads_start_timestamps: bool,
+    /// The output buffer. Between lines, its text holds the comments that will precede the next
+    /// line.
     out: LineBuffer,
-    /// A keyed hash of the lines that brought those comments; 0 without any.
+    /// A keyed hash of the source lines of the pending comments in `out`, or 0 if there are none.
     comments_key: u64,
     /// The number of lines read from the body so far.
     lines: u64,
-    family: Family,
+    family: CurrentFamily,
     histogram: OpenHistogram,
     invalid_histograms: u32,
     /// The current family's lines, as pairs of line index and `SourceLine::metric`. `starts` maps
@@ -45,10 +47,10 @@ pub(crate) struct TextConverter {
     starts: AHashMap<u64, i64>,
     /// The lines read since a line was last passed to the matcher.
     sources: Vec<SourceLine>,
-    /// What `sources` came to in an earlier scrape.
+    /// The source lines that produced the next expected line in an earlier scrape.
     expected: Option<Sources>,
     /// Whether one of `sources` had to be parsed.
-    has_news: bool,
+    has_parsed_source: bool,
     /// How many lines were parsed, and the bytes of the sources that were remembered.
     parsed: u32,
     remembered_bytes: usize,
@@ -61,7 +63,7 @@ struct OpenHistogram {
     metric: Option<u64>,
     /// Name and labels of its first line.
     series: Vec<u8>,
-    classic: Classic,
+    classic: ClassicHistogram,
     timestamp_ms: Option<i64>,
     exemplars: Vec<RawExemplar>,
 }
@@ -74,24 +76,25 @@ impl TextConverter {
         hasher: &RandomState,
     ) -> Option<Box<Self>> {
         let converts = rules.convert_classic_histograms_to_nhcb && dialect != Dialect::Protobuf;
-        let reads_starts = rules.start_timestamps.are_read() && dialect == Dialect::OpenMetrics;
-        (converts || reads_starts).then(|| {
+        let reads_start_timestamps =
+            rules.start_timestamps.are_read() && dialect == Dialect::OpenMetrics;
+        (converts || reads_start_timestamps).then(|| {
             Box::new(Self {
                 dialect,
                 keeps_classic: rules.always_scrape_classic_histograms,
                 buckets_max: rules.native_histogram_bucket_limit,
-                reads_starts,
+                reads_start_timestamps,
                 out: LineBuffer::default(),
                 comments_key: 0,
                 lines: 0,
-                family: Family::new(dialect, converts, reads_starts, hasher),
+                family: CurrentFamily::new(dialect, converts, reads_start_timestamps, hasher),
                 histogram: OpenHistogram::default(),
                 invalid_histograms: 0,
                 members: Vec::new(),
                 starts: AHashMap::new(),
                 sources: Vec::new(),
                 expected: None,
-                has_news: false,
+                has_parsed_source: false,
                 parsed: 0,
                 remembered_bytes: 0,
             })
@@ -106,7 +109,7 @@ impl TextConverter {
         last: bool,
     ) -> Result<usize, BodyError> {
         let is_empty_body = last && window.is_empty() && self.lines == 0;
-        if is_empty_body || matcher.ended() {
+        if is_empty_body || matcher.has_ended() {
             return matcher.feed(window, last);
         }
         let mut labels = Vec::new();
@@ -120,7 +123,8 @@ impl TextConverter {
                 Some(known) => known,
                 None => match exposition::next_piece(self.dialect, &window[at..], last) {
                     Ok(Next::Sample(piece)) => {
-                        (self.has_news, self.parsed) = (true, self.parsed + 1);
+                        self.has_parsed_source = true;
+                        self.parsed += 1;
                         let line = self.family.decode(&piece, &mut labels);
                         let value = ValueLine {
                             value: piece.value,
@@ -133,7 +137,7 @@ impl TextConverter {
                     other => break other,
                 },
             };
-            self.take(matcher, &line, &window[at..], &value)?;
+            self.convert_line(matcher, &line, &window[at..], &value)?;
             at += line.len + value.len;
         };
         if !last || stop.is_err() {
@@ -154,22 +158,24 @@ impl TextConverter {
     }
 
     /// The memory needed for the samples so far, without their lines in the matcher.
-    pub(crate) fn need(&self) -> Need {
+    pub(crate) fn memory_need(&self) -> MemoryNeed {
         let open = &self.histogram;
         let open = size_of_val(&*open.classic.buckets) + size_of_val(&*open.exemplars);
         let starts = size_of_val(&*self.members) + 2 * self.starts.len() * size_of::<(u64, i64)>();
-        self.out.need() + Need::logged(open) + Need::buffer(starts + self.remembered_bytes)
+        self.out.memory_need()
+            + MemoryNeed::logged(open)
+            + MemoryNeed::buffer(starts + self.remembered_bytes)
     }
 
     /// How many lines had to be parsed or written.
     #[cfg(test)]
-    pub(crate) fn decoded(&self) -> u32 {
-        self.parsed + self.out.written
+    pub(crate) fn decoded_lines(&self) -> u32 {
+        self.parsed + self.out.written_lines
     }
 
     /// Moves the timestamps, exemplars and histograms into `scratch`.
-    pub(crate) fn give(self, scratch: &mut Scratch) {
-        self.out.give(scratch);
+    pub(crate) fn move_into(self, scratch: &mut Scratch) {
+        self.out.move_into(scratch);
         scratch.invalid_histograms = self.invalid_histograms;
     }
 
@@ -207,15 +213,18 @@ impl TextConverter {
         );
         let len = matcher.expected_prefix(&window[at..])?;
         let line = self.value(window, at + len, last)?;
-        let raw = (self.out).expected_line(matcher, len, line.value, line.timestamp_ms);
+        let line_index = self
+            .out
+            .expected_line(matcher, len, line.value, line.timestamp_ms);
         if let Some(exemplar) = &line.exemplar {
-            let exemplar = RawExemplar::new(raw, exemplar, &mut self.out.arena);
+            let exemplar = RawExemplar::new(line_index, exemplar, &mut self.out.arena);
             self.out.exemplars.push(exemplar);
         }
         Some(len + line.len)
     }
 
-    /// The line at `at` with its value, if it is the one that came here in an earlier scrape.
+    /// The line at offset `at` with its value, if it equals the source line at this point of an
+    /// earlier scrape.
     #[inline(always)]
     fn recognise<'a>(
         &mut self,
@@ -236,7 +245,7 @@ impl TextConverter {
 
     /// Converts `line`, with which `text` begins.
     #[inline(always)]
-    fn take(
+    fn convert_line(
         &mut self,
         matcher: &mut Matcher,
         line: &SourceLine,
@@ -265,56 +274,68 @@ impl TextConverter {
             self.end_histogram(matcher)?;
         }
         let exemplar = value.exemplar.as_ref();
-        let exemplar = exemplar.map(|one| RawExemplar::new(0, one, &mut self.out.arena));
+        let exemplar = exemplar.map(|exemplar| RawExemplar::new(0, exemplar, &mut self.out.arena));
         if matches!(line.role, Role::Bucket(_) | Role::Count | Role::Sum) {
             self.histogram.add(line, series, value, exemplar);
             if !self.keeps_classic {
                 return Ok(());
             }
         }
-        let sample = (value.value, value.timestamp_ms);
-        let write = |own: &mut Self| own.out.text.extend_from_slice(series);
-        let raw = self.pass(matcher, line.key, series.len(), sample, write)?;
-        if let Some(one) = exemplar {
-            self.out.exemplars.push(RawExemplar { raw, ..one });
+        let write = |converter: &mut Self| converter.out.text.extend_from_slice(series);
+        let line_index = self.emit_line(
+            matcher,
+            line.key,
+            series.len(),
+            value.value,
+            value.timestamp_ms,
+            write,
+        )?;
+        if let Some(raw_exemplar) = exemplar {
+            self.out.exemplars.push(RawExemplar {
+                line_index,
+                ..raw_exemplar
+            });
         }
-        if self.reads_starts && line.role != Role::Unrelated {
-            self.members.push((raw, line.metric));
+        if self.reads_start_timestamps && line.role != Role::Unrelated {
+            self.members.push((line_index, line.metric));
         }
         Ok(())
     }
 
-    /// Passes a line to the matcher, after the comments that wait, and returns its index. `write`
-    /// appends its series, which has about `series_bytes` and of which `key` is a keyed hash.
+    /// Passes a line to the matcher, preceded by the pending comments, and returns its index.
+    /// `write` appends the line's name and labels, `series_bytes` is their approximate size, and
+    /// `key` is their keyed hash.
     #[inline(always)]
-    fn pass(
+    fn emit_line(
         &mut self,
         matcher: &mut Matcher,
         key: u64,
         series_bytes: usize,
-        (value, timestamp_ms): (f64, Option<i64>),
+        value: f64,
+        timestamp_ms: Option<i64>,
         write: impl FnOnce(&mut Self),
     ) -> Result<u32, BodyError> {
         let key = match std::mem::take(&mut self.comments_key) {
             0 => key,
             comments => matcher.hasher().hash_one((comments, key)),
         };
-        let raw = if matcher.expects(key) {
+        let line_index = if matcher.expects(key) {
             let text_bytes = self.out.text.len() + series_bytes;
             self.out.text.clear();
-            (self.out).expected_line(matcher, text_bytes, value, timestamp_ms)
+            self.out
+                .expected_line(matcher, text_bytes, value, timestamp_ms)
         } else {
             write(self);
             self.out.end_line(matcher, key, value, timestamp_ms)?
         };
-        if std::mem::take(&mut self.has_news)
+        if std::mem::take(&mut self.has_parsed_source)
             && self.is_worth_remembering()
             && matcher.note_sources(&self.sources)
         {
             self.remembered_bytes += size_of_val(&*self.sources);
         }
         self.sources.clear();
-        Ok(raw)
+        Ok(line_index)
     }
 
     fn is_worth_remembering(&self) -> bool {
@@ -331,27 +352,35 @@ impl TextConverter {
             return Ok(());
         };
         // The next histogram is likely to have as many buckets.
-        let next = Classic {
+        let next = ClassicHistogram {
             buckets: Vec::with_capacity(open.classic.buckets.len().min(SOURCES_MAX)),
-            ..Classic::default()
+            ..ClassicHistogram::default()
         };
-        let form = std::mem::replace(&mut open.classic, next).log_form(false, self.buckets_max);
+        let form =
+            std::mem::replace(&mut open.classic, next).encode_for_wal(false, self.buckets_max);
         let mut exemplars = std::mem::take(&mut open.exemplars);
-        if matches!(form, Err(HistogramFault::Invalid(_))) {
+        if matches!(form, Err(HistogramError::Invalid(_))) {
             self.invalid_histograms += 1;
             return Ok(());
         }
-        let (key, series_bytes) = (self.family.key_of(metric), open.series.len());
-        let sample = (0.0, open.timestamp_ms);
-        let write =
-            |own: &mut Self| (own.family).put_histogram(&mut own.out.text, &own.histogram.series);
-        let raw = self.pass(matcher, key, series_bytes, sample, write)?;
-        self.out.push_histogram(raw, form);
-        exemplars.sort_by_key(|one| one.timestamp_ms);
-        let exemplars = exemplars.into_iter().map(|one| RawExemplar { raw, ..one });
+        let key = self.family.key_of(metric);
+        let series_bytes = open.series.len();
+        let timestamp_ms = open.timestamp_ms;
+        let write = |converter: &mut Self| {
+            converter
+                .family
+                .put_histogram(&mut converter.out.text, &converter.histogram.series)
+        };
+        let line_index = self.emit_line(matcher, key, series_bytes, 0.0, timestamp_ms, write)?;
+        self.out.push_histogram(line_index, form);
+        exemplars.sort_by_key(|exemplar| exemplar.timestamp_ms);
+        let exemplars = exemplars.into_iter().map(|exemplar| RawExemplar {
+            line_index,
+            ..exemplar
+        });
         self.out.exemplars.extend(exemplars);
-        if self.reads_starts {
-            self.members.push((raw, metric));
+        if self.reads_start_timestamps {
+            self.members.push((line_index, metric));
         }
         Ok(())
     }
@@ -359,9 +388,9 @@ impl TextConverter {
     fn end_family(&mut self, matcher: &mut Matcher) -> Result<(), BodyError> {
         self.end_histogram(matcher)?;
         if !self.starts.is_empty() {
-            for (raw, metric) in &self.members {
+            for (line_index, metric) in &self.members {
                 if let Some(&start_ms) = self.starts.get(metric).filter(|ms| **ms != 0) {
-                    self.out.starts.push((*raw, start_ms));
+                    self.out.start_timestamps.push((*line_index, start_ms));
                 }
             }
             // Clearing a large table for each of many small families would take quadratic time.
@@ -394,8 +423,8 @@ impl OpenHistogram {
         self.timestamp_ms = value.timestamp_ms;
         // Keep only exemplars that have a timestamp, because without one a new exemplar cannot be
         // told from one already sent.
-        if let Some(one) = exemplar.filter(|one| one.timestamp_ms.is_some()) {
-            self.exemplars.push(one);
+        if let Some(raw_exemplar) = exemplar.filter(|exemplar| exemplar.timestamp_ms.is_some()) {
+            self.exemplars.push(raw_exemplar);
         }
     }
 }

@@ -6,7 +6,7 @@
 use crate::matcher::push_run;
 use crate::matcher::template::write_identity;
 use crate::outcome::{NEVER_MS, Outcome, Stats};
-use crate::protobuf::native::zero_form;
+use crate::protobuf::native::encode_empty;
 use ahash::AHashMap;
 use ringscrape_wal::definition::{Block, Layout, Run, Target, next_id};
 use ringscrape_wal::scrape::{OptionalColumns, Scrape, SideBytes, SideTimestamp};
@@ -17,7 +17,7 @@ const REMEMBERED_MS: i64 = 30 * 60 * 1000;
 
 /// When each series of a target was last written.
 #[derive(Debug, Default)]
-pub(crate) struct LastWritten {
+pub(crate) struct LastWriteTimes {
     /// Maps a hash of the labels to the newest timestamp, and whether the series was seen since old
     /// series were last purged.
     series: AHashMap<u64, (i64, bool)>,
@@ -25,16 +25,22 @@ pub(crate) struct LastWritten {
     labels: Vec<u8>,
 }
 
-impl LastWritten {
+impl LastWriteTimes {
     /// Remembers the series of a record from before a restart, or from the target's previous owner.
     pub(crate) fn restore(&mut self, scrape: &Scrape) {
         for (block, entry) in entries(&scrape.layout.runs).chain(entries(&scrape.stale)) {
-            self.note(&scrape.target, block, entry, scrape.timestamp_ms);
+            self.record_write(&scrape.target, block, entry, scrape.timestamp_ms);
         }
     }
 
     /// Records a sample's timestamp and returns the series' previous newest timestamp.
-    fn note(&mut self, target: &Target, block: &Block, entry: u32, timestamp_ms: i64) -> i64 {
+    fn record_write(
+        &mut self,
+        target: &Target,
+        block: &Block,
+        entry: u32,
+        timestamp_ms: i64,
+    ) -> i64 {
         self.labels.clear();
         write_identity(block, entry, Some(target), &mut self.labels);
         let hash = self.series.hasher().hash_one(&self.labels);
@@ -54,13 +60,14 @@ impl LastWritten {
     pub(crate) fn zeros(&mut self, target: &Target, outcome: &Outcome) -> Option<Outcome> {
         let no_sides = OptionalColumns::default();
         let sides = outcome.sides.as_deref().unwrap_or(&no_sides);
-        let (mut runs, mut zeros) = (Vec::new(), OptionalColumns::default());
+        let mut runs = Vec::new();
+        let mut zeros = OptionalColumns::default();
         for ((block, entry), position) in entries(&outcome.layout.runs).zip(0..) {
             let timestamp_ms = match sides.skipped.binary_search(&position) {
                 Ok(_) => NEVER_MS,
                 Err(_) => at(&sides.timestamps, position).unwrap_or(outcome.timestamp_ms),
             };
-            let last_ms = self.note(target, block, entry, timestamp_ms);
+            let last_ms = self.record_write(target, block, entry, timestamp_ms);
             let start_ms = at(&sides.start_timestamps, position);
             let Some(start_ms) = start_ms.filter(|&ms| last_ms < ms && ms < timestamp_ms) else {
                 continue;
@@ -75,12 +82,12 @@ impl LastWritten {
                 .histograms
                 .binary_search_by_key(&position, |side| side.index)
             {
-                let bytes = zero_form(&sides.histograms[found].bytes);
+                let bytes = encode_empty(&sides.histograms[found].bytes);
                 zeros.histograms.push(SideBytes { index, bytes });
             }
         }
         for (block, entry) in entries(&outcome.stale) {
-            self.note(target, block, entry, outcome.timestamp_ms);
+            self.record_write(target, block, entry, outcome.timestamp_ms);
         }
         // Forget no series while the target is down, because they may come back unchanged.
         if outcome.error.is_none() {

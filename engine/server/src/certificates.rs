@@ -37,9 +37,11 @@ pub(super) fn server_config(
         });
         let rank = |suite: CipherSuite| {
             let mut wanted = settings.cipher_suites.iter();
-            wanted.position(|one| *one == suite)
+            wanted.position(|cipher_suite| *cipher_suite == suite)
         };
-        (provider.cipher_suites).sort_by_key(|suite| rank(suite.suite()));
+        provider
+            .cipher_suites
+            .sort_by_key(|suite| rank(suite.suite()));
     }
     if !settings.curves.is_empty() {
         let known = std::mem::take(&mut provider.kx_groups);
@@ -47,7 +49,10 @@ pub(super) fn server_config(
         let found = wanted.filter_map(|name| known.iter().find(|group| group.name() == *name));
         provider.kx_groups = found.copied().collect();
     }
-    let has_tls12 = (provider.cipher_suites.iter()).any(|suite| suite.version() == &TLS12);
+    let has_tls12 = provider
+        .cipher_suites
+        .iter()
+        .any(|suite| suite.version() == &TLS12);
     let mut versions: Vec<&'static SupportedProtocolVersion> = Vec::new();
     if settings.version_max == TlsVersion::Tls13 {
         versions.push(&TLS13);
@@ -70,7 +75,7 @@ pub(super) fn server_config(
     };
     let chain =
         pem::certificates(&pem_files.certificate).map_err(|reason| format!("cert: {reason}"))?;
-    let own = chain.first().map(|own| Identity::read(own));
+    let own = chain.first().map(|der| Identity::read(der));
     let own = own.unwrap_or_else(|| Err("cert: no certificate found".to_owned()))?;
     let key = pem::private_key(&pem_files.key).map_err(|reason| format!("key: {reason}"))?;
     let mut config = builder
@@ -107,7 +112,9 @@ impl ClientCertVerifier for AllowedNames {
         intermediates: &[CertificateDer<'_>],
         now: UnixTime,
     ) -> Result<ClientCertVerified, Error> {
-        let verified = (self.inner).verify_client_cert(end_entity, intermediates, now)?;
+        let verified = self
+            .inner
+            .verify_client_cert(end_entity, intermediates, now)?;
         let identity = Identity::read(end_entity)
             .map_err(|_| Error::InvalidCertificate(CertificateError::BadEncoding))?;
         let mut sans = identity.sans.iter();
@@ -125,7 +132,8 @@ impl ClientCertVerifier for AllowedNames {
         certificate: &CertificateDer<'_>,
         signed: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, Error> {
-        (self.inner).verify_tls12_signature(message, certificate, signed)
+        self.inner
+            .verify_tls12_signature(message, certificate, signed)
     }
 
     fn verify_tls13_signature(
@@ -134,7 +142,8 @@ impl ClientCertVerifier for AllowedNames {
         certificate: &CertificateDer<'_>,
         signed: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, Error> {
-        (self.inner).verify_tls13_signature(message, certificate, signed)
+        self.inner
+            .verify_tls13_signature(message, certificate, signed)
     }
 
     fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {

@@ -36,20 +36,20 @@ pub(super) struct FairQueue<T> {
     /// The waiting checks, oldest first.
     waiting: Vec<(Network, T)>,
     /// Failures of each network since its last success.
-    wrong: HashMap<Network, usize>,
+    failures: HashMap<Network, usize>,
 }
 
 impl<T> Default for FairQueue<T> {
     fn default() -> Self {
         Self {
             waiting: Vec::new(),
-            wrong: HashMap::new(),
+            failures: HashMap::new(),
         }
     }
 }
 
 impl<T> FairQueue<T> {
-    pub(super) fn enter(&mut self, from: Network, check: T) -> Admission {
+    pub(super) fn enqueue(&mut self, from: Network, check: T) -> Admission {
         if self.waiting.len() < WAITING_MAX {
             self.waiting.push((from, check));
             return Admission::Queued;
@@ -73,23 +73,23 @@ impl<T> FairQueue<T> {
     }
 
     /// Records the result of a check.
-    pub(super) fn note(&mut self, from: Network, is_right: bool) {
+    pub(super) fn record_result(&mut self, from: Network, is_right: bool) {
         if is_right {
-            self.wrong.remove(&from);
+            self.failures.remove(&from);
             return;
         }
-        while self.wrong.len() >= NETWORKS_MAX && !self.wrong.contains_key(&from) {
-            self.wrong.retain(|_, count| {
+        while self.failures.len() >= NETWORKS_MAX && !self.failures.contains_key(&from) {
+            self.failures.retain(|_, count| {
                 *count /= 2;
                 *count > 0
             });
         }
-        *self.wrong.entry(from).or_default() += 1;
+        *self.failures.entry(from).or_default() += 1;
     }
 
     fn penalty(&self, network: Network) -> usize {
-        let waiting = self.waiting.iter().filter(|one| one.0 == network);
-        waiting.count() + self.wrong.get(&network).copied().unwrap_or(0)
+        let waiting = self.waiting.iter().filter(|entry| entry.0 == network);
+        waiting.count() + self.failures.get(&network).copied().unwrap_or(0)
     }
 }
 
@@ -112,42 +112,45 @@ mod tests {
     #[test]
     fn a_login_overtakes_guesses() {
         let mut queue = FairQueue::default();
-        let (guesser, user) = (network("10.0.0.1"), network("10.0.0.2"));
+        let guesser = network("10.0.0.1");
+        let user = network("10.0.0.2");
         for guess in 0..WAITING_MAX {
-            assert_eq!(queue.enter(guesser, guess), Admission::Queued);
+            assert_eq!(queue.enqueue(guesser, guess), Admission::Queued);
         }
-        assert_eq!(queue.enter(guesser, 100), Admission::Full);
-        assert_eq!(queue.enter(user, 101), Admission::Replaced);
+        assert_eq!(queue.enqueue(guesser, 100), Admission::Full);
+        assert_eq!(queue.enqueue(user, 101), Admission::Replaced);
         assert_eq!(queue.next(), Some((user, 101)));
         assert_eq!(queue.next(), Some((guesser, 0)), "then the oldest");
         let rest: Vec<usize> = std::iter::from_fn(|| queue.next())
-            .map(|one| one.1)
+            .map(|(_, check)| check)
             .collect();
         assert_eq!(rest, (1..WAITING_MAX - 1).collect::<Vec<_>>());
     }
 
     #[test]
-    fn wrong_answers_count_until_a_right_one() {
+    fn wrong_responses_count_until_a_right_one() {
         let mut queue = FairQueue::default();
-        let (a, b) = (network("10.0.0.1"), network("10.0.0.2"));
-        queue.note(a, false);
+        let a = network("10.0.0.1");
+        let b = network("10.0.0.2");
+        queue.record_result(a, false);
         for is_first in [false, true] {
-            queue.enter(a, "a");
-            queue.enter(b, "b");
-            let first = queue.next().map(|one| one.1);
+            queue.enqueue(a, "a");
+            queue.enqueue(b, "b");
+            let first = queue.next().map(|(_, check)| check);
             assert_eq!(first, Some(if is_first { "a" } else { "b" }));
             queue.next();
-            queue.note(a, true);
+            queue.record_result(a, true);
         }
     }
 
     #[test]
     fn few_networks_are_remembered_and_the_worst_for_the_longest() {
-        let (mut queue, worst) = (FairQueue::<()>::default(), network("10.0.0.1"));
-        (0..100).for_each(|_| queue.note(worst, false));
+        let mut queue = FairQueue::<()>::default();
+        let worst = network("10.0.0.1");
+        (0..100).for_each(|_| queue.record_result(worst, false));
         for n in 0..3 * NETWORKS_MAX as u32 {
-            queue.note(Network::of(std::net::Ipv4Addr::from(n).into()), false);
-            assert!(queue.wrong.len() <= NETWORKS_MAX);
+            queue.record_result(Network::of(std::net::Ipv4Addr::from(n).into()), false);
+            assert!(queue.failures.len() <= NETWORKS_MAX);
         }
         assert!(queue.penalty(worst) > 1);
     }

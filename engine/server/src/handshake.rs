@@ -1,7 +1,7 @@
 //! Performs the TLS handshake on an accepted connection and extracts the client's identity.
 
-use super::figures::Figures;
 use super::identity::Identity;
+use super::stats::ServerStats;
 use ringscrape_runtime::clock;
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -19,11 +19,11 @@ const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(5);
 /// TLS port, so that the client can read the error response.
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(1);
 /// The first byte of a TLS connection: the handshake record type (RFC 8446, 5.1).
-const HANDSHAKE: u8 = 22;
+const HANDSHAKE_RECORD_TYPE: u8 = 22;
 /// Minimum time between warnings about failed handshakes.
 const WARN_EVERY_MS: u64 = 10_000;
 
-const PLAIN_ANSWER: &[u8] = b"HTTP/1.1 400 Bad Request\r\n\
+const PLAIN_RESPONSE: &[u8] = b"HTTP/1.1 400 Bad Request\r\n\
     Content-Type: text/plain; charset=utf-8\r\n\
     Content-Length: 44\r\n\
     Connection: close\r\n\r\n\
@@ -35,7 +35,7 @@ pub(super) struct TlsConnection {
     pub(super) certificate: Option<Arc<Identity>>,
 }
 
-enum Refused {
+enum HandshakeError {
     /// The client sent nothing, as a TCP probe does.
     Nothing,
     Plain,
@@ -47,47 +47,47 @@ pub(super) async fn accept(
     mut socket: TcpStream,
     address: SocketAddr,
     acceptor: &TlsAcceptor,
-    figures: &Figures,
+    stats: &ServerStats,
 ) -> Option<TlsConnection> {
     let handshake = async {
         let mut first = [0];
         match socket.peek(&mut first).await {
-            Ok(0) => return Err(Refused::Nothing),
-            Ok(_) if first[0] == HANDSHAKE => {}
+            Ok(0) => return Err(HandshakeError::Nothing),
+            Ok(_) if first[0] == HANDSHAKE_RECORD_TYPE => {}
             Ok(_) => {
-                answer_plain(&mut socket).await;
-                return Err(Refused::Plain);
+                respond_plain(&mut socket).await;
+                return Err(HandshakeError::Plain);
             }
-            Err(error) => return Err(Refused::Because(error.to_string())),
+            Err(error) => return Err(HandshakeError::Because(error.to_string())),
         }
         let stream = acceptor.accept(socket).await;
-        let stream = stream.map_err(|error| Refused::Because(error.to_string()))?;
+        let stream = stream.map_err(|error| HandshakeError::Because(error.to_string()))?;
         let shown = stream.get_ref().1.peer_certificates();
         let identity = shown
             .and_then(<[_]>::first)
-            .map(|own| Identity::read(own).map(Arc::new))
+            .map(|der| Identity::read(der).map(Arc::new))
             .transpose();
         Ok(TlsConnection {
-            certificate: identity.map_err(Refused::Because)?,
+            certificate: identity.map_err(HandshakeError::Because)?,
             stream,
         })
     };
     let reason = match timeout(HANDSHAKE_TIMEOUT, handshake).await {
         Ok(Ok(connection)) => {
-            Figures::add(&figures.handshakes);
+            ServerStats::add(&stats.handshakes);
             return Some(connection);
         }
-        Ok(Err(Refused::Nothing)) => return None,
-        Ok(Err(Refused::Plain)) => {
-            Figures::add(&figures.handshakes_plain);
+        Ok(Err(HandshakeError::Nothing)) => return None,
+        Ok(Err(HandshakeError::Plain)) => {
+            ServerStats::add(&stats.handshakes_plain);
             return None;
         }
-        Ok(Err(Refused::Because(reason))) => {
-            Figures::add(&figures.handshakes_refused);
+        Ok(Err(HandshakeError::Because(reason))) => {
+            ServerStats::add(&stats.handshakes_refused);
             reason
         }
         Err(_) => {
-            Figures::add(&figures.handshakes_timed_out);
+            ServerStats::add(&stats.handshakes_timed_out);
             format!("timed out after {HANDSHAKE_TIMEOUT:?}")
         }
     };
@@ -100,11 +100,11 @@ pub(super) async fn accept(
 }
 
 /// Tells a client that speaks plain HTTP to use HTTPS.
-async fn answer_plain(socket: &mut TcpStream) {
+async fn respond_plain(socket: &mut TcpStream) {
     let reply = async {
-        socket.write_all(PLAIN_ANSWER).await?;
+        socket.write_all(PLAIN_RESPONSE).await?;
         socket.shutdown().await?;
-        // Closing with unread bytes would reset the connection and discard the answer.
+        // Closing with unread bytes would reset the connection and discard the response.
         let mut rest = [0; 1 << 10];
         while socket.read(&mut rest).await? > 0 {}
         Ok::<(), std::io::Error>(())
@@ -128,8 +128,8 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_answer_to_plain_clients_is_as_long_as_it_says() {
-        let text = std::str::from_utf8(PLAIN_ANSWER).unwrap();
+    fn the_response_to_plain_clients_is_as_long_as_it_says() {
+        let text = std::str::from_utf8(PLAIN_RESPONSE).unwrap();
         let (head, body) = text.split_once("\r\n\r\n").unwrap();
         assert!(head.contains(&format!("Content-Length: {}\r\n", body.len())));
     }

@@ -7,29 +7,29 @@
 #![forbid(unsafe_code)]
 
 mod certificates;
+mod eviction;
 mod fair_queue;
-mod figures;
 mod handshake;
 mod identity;
 mod listen;
 mod mount;
 mod passwords;
-mod room;
 mod sites;
 mod small_reads;
+mod stats;
 #[cfg(test)]
 mod tests;
 
 pub use sites::check_web_config;
 
-pub use figures::FiguresNow;
+#[doc(hidden)]
+pub use eviction::{CONNECTIONS_MAX, Connection, EvictionGuard};
 pub use identity::Identity;
 pub use listen::serve;
 pub use mount::Mount;
 pub use passwords::Verdict;
-#[doc(hidden)]
-pub use room::{CONNECTIONS_MAX, Connection, Kept};
 pub use sites::{Site, Sites};
+pub use stats::FiguresNow;
 
 use std::net::SocketAddr;
 use std::sync::Arc;

@@ -1,11 +1,11 @@
 //! The accept loop: serves HTTP over a bounded number of connections.
 //!
-//! At the limit, a new connection evicts another; `room` decides which.
+//! At the limit, a new connection evicts another; the module `eviction` decides which.
 
-use super::figures::Figures;
+use super::eviction::{Connection, Connections};
 use super::handshake;
-use super::room::{Connection, Connections};
 use super::small_reads::SmallReads;
+use super::stats::ServerStats;
 use super::{Peer, Site, Sites};
 use axum::Router;
 use axum::http::Request;
@@ -27,11 +27,11 @@ use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::watch;
 use tracing::warn;
 
-/// How long a client may take none of its answer before the kernel ends the connection.
+/// How long a client may read none of its response before the kernel ends the connection.
 const UNREAD_MS_MAX: u32 = 30_000;
 /// How long a connection may stay idle or take to send its request headers. Longer than usual
 /// scrape intervals, so that scrapers keep their connections.
-const IDLE: Duration = Duration::from_secs(120);
+const IDLE_TIMEOUT: Duration = Duration::from_secs(120);
 /// How long a running request may go on after its connection's TLS settings or certificate became
 /// invalid.
 const GRACE_PERIOD: Duration = Duration::from_secs(120);
@@ -46,9 +46,10 @@ pub async fn serve(listener: TcpListener, router: Router, sites: Arc<Sites>) {
     loop {
         let (socket, address) = accept(&listener).await;
         connections
-            .make_room(sites.for_pushes(), &sites.figures)
+            .make_space(sites.push_connections(), &sites.stats)
             .await;
-        let (router, sites) = (router.clone(), sites.clone());
+        let router = router.clone();
+        let sites = sites.clone();
         connections.add(address.ip(), |activity| {
             task::spawn(task::as_request(connection(
                 socket, address, router, sites, activity,
@@ -76,9 +77,9 @@ async fn accept(listener: &TcpListener) -> (TcpStream, SocketAddr) {
 }
 
 /// A guard that decrements the count of open connections when dropped.
-struct Open<'a>(&'a AtomicU64);
+struct OpenConnectionGuard<'a>(&'a AtomicU64);
 
-impl Drop for Open<'_> {
+impl Drop for OpenConnectionGuard<'_> {
     fn drop(&mut self) {
         self.0.fetch_sub(1, Ordering::Relaxed);
     }
@@ -91,17 +92,17 @@ async fn connection(
     sites: Arc<Sites>,
     activity: Connection,
 ) {
-    Figures::add(&sites.figures.connections);
-    let _open = Open(&sites.figures.connections);
+    ServerStats::add(&sites.stats.connections);
+    let _open = OpenConnectionGuard(&sites.stats.connections);
     // Failing to set `TCP_NODELAY` only costs latency.
     let _ = socket.set_nodelay(true);
-    // Without the timeout, an unread answer stays until its connection is evicted.
+    // Without the timeout, an unread response stays in memory until its connection is evicted.
     let _ = setsockopt(&socket, sockopt::TcpUserTimeout, &UNREAD_MS_MAX);
     let mut changes = sites.watch();
     let site = changes.borrow_and_update().clone();
     let (stream, certificate): (Box<dyn Stream>, _) = match &site.tls {
         None => (Box::new(socket), None),
-        Some(tls) => match handshake::accept(socket, address, tls, &sites.figures).await {
+        Some(tls) => match handshake::accept(socket, address, tls, &sites.stats).await {
             Some(accepted) => (Box::new(accepted.stream), accepted.certificate),
             None => return,
         },
@@ -127,7 +128,7 @@ async fn serve_requests(
     mut changes: watch::Receiver<Arc<Site>>,
     grace_period: Duration,
 ) {
-    let expires_s = peer.certificate.as_ref().map(|own| own.expires_s);
+    let expires_s = peer.certificate.as_ref().map(|identity| identity.expires_s);
     let service = service_fn(|mut request: Request<Incoming>| {
         request.extensions_mut().insert(peer.clone());
         request.extensions_mut().insert(activity.clone());
@@ -136,16 +137,17 @@ async fn serve_requests(
     });
     let serving = http1::Builder::new()
         .timer(TokioTimer::new())
-        .header_read_timeout(IDLE)
+        .header_read_timeout(IDLE_TIMEOUT)
         .max_buf_size(HEAD_BYTES_MAX)
-        // Do not copy answers: the router learns that one is sent when its bytes are dropped.
+        // Do not copy responses: the router learns that a response has been sent when its bytes are
+        // dropped.
         .writev(true)
         .serve_connection(TokioIo::new(SmallReads(stream)), service);
     let mut serving = pin!(serving);
     let ended = async {
         tokio::select! {
             changed = changes.changed() => drop(changed),
-            () = until(expires_s) => {}
+            () = sleep_until_expiry(expires_s) => {}
         }
     };
     tokio::select! {
@@ -157,7 +159,7 @@ async fn serve_requests(
     let _ = tokio::time::timeout(grace_period, serving).await;
 }
 
-async fn until(expires_s: Option<i64>) {
+async fn sleep_until_expiry(expires_s: Option<i64>) {
     match expires_s {
         Some(expires_s) => {
             let left_s = expires_s.saturating_sub(clock::now_ms() / 1_000);
@@ -179,11 +181,11 @@ mod tests {
     async fn a_reload_ends_a_stuck_request_after_the_grace_period() {
         let (mut client, server) = tokio::io::duplex(1_024);
         let (asked, mut is_asked) = mpsc::channel(1);
-        let answer = || async move {
+        let response = || async move {
             asked.send(()).await.unwrap();
             std::future::pending::<&str>().await
         };
-        let router = Router::new().route("/", get(answer));
+        let router = Router::new().route("/", get(response));
         let (site, changes) = watch::channel(Arc::default());
         let peer = Peer {
             address: "127.0.0.1:1".parse().unwrap(),

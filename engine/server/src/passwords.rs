@@ -34,16 +34,16 @@ struct Check {
     /// Whether the user exists. If not, another user's hash is checked so that the timing is the
     /// same.
     is_user: bool,
-    answer: oneshot::Sender<bool>,
+    reply: oneshot::Sender<bool>,
 }
 
 pub(crate) struct Passwords {
     queue: Arc<Mutex<FairQueue<Check>>>,
     /// Wakes the bcrypt thread, with one message for each queued check.
-    calls: Sender<()>,
+    wake_ups: Sender<()>,
     /// A random salt for the keys of the cache.
-    secret: [u8; 32],
-    known: Mutex<LoginCache>,
+    salt: [u8; 32],
+    login_cache: Mutex<LoginCache>,
 }
 
 /// The cache keys (salted hashes) of recent correct logins, oldest first.
@@ -65,9 +65,9 @@ impl Passwords {
         started.map_err(|error| format!("cannot start the password-checking thread: {error}"))?;
         Ok(Self {
             queue,
-            calls,
-            secret,
-            known: Mutex::default(),
+            wake_ups: calls,
+            salt: secret,
+            login_cache: Mutex::default(),
         })
     }
 
@@ -82,31 +82,31 @@ impl Passwords {
     ) -> Verdict {
         let hash = users.get(name);
         let is_user = hash.is_some();
-        let Some(hash) = hash.or_else(|| slowest(users)) else {
+        let Some(hash) = hash.or_else(|| costliest_hash(users)) else {
             return Verdict::Wrong;
         };
         let key = self.key(hash, password);
-        if is_user && locked(&self.known).0.contains(&key) {
+        if is_user && locked(&self.login_cache).0.contains(&key) {
             return Verdict::Right;
         }
-        let (answer, answered) = oneshot::channel();
+        let (reply, response) = oneshot::channel();
         let check = Check {
             password: password.to_owned(),
             hash: hash.clone(),
             is_user,
-            answer,
+            reply,
         };
-        match locked(&self.queue).enter(Network::of(from), check) {
+        match locked(&self.queue).enqueue(Network::of(from), check) {
             // A failed send means that the thread has ended; the check is then never answered.
-            Admission::Queued => drop(self.calls.send(())),
+            Admission::Queued => drop(self.wake_ups.send(())),
             // This check took the place of an evicted one, for which the bcrypt thread has already
             // been sent a wake-up message.
             Admission::Replaced => {}
             Admission::Full => return Verdict::Busy,
         }
-        match answered.await {
+        match response.await {
             Ok(true) => {
-                locked(&self.known).remember(key);
+                locked(&self.login_cache).remember(key);
                 Verdict::Right
             }
             Ok(false) => Verdict::Wrong,
@@ -118,7 +118,7 @@ impl Passwords {
     /// The cache key of a login. It includes the hash, so changing the password invalidates it.
     fn key(&self, hash: &str, password: &[u8]) -> [u8; 32] {
         let mut digest = Sha256::new();
-        digest.update(self.secret);
+        digest.update(self.salt);
         digest.update(hash.len().to_le_bytes());
         digest.update(hash);
         digest.update(password);
@@ -132,7 +132,7 @@ fn locked<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
 
 /// The password hash with the highest bcrypt cost. Unknown user names are checked against it, so
 /// that timing does not reveal that they do not exist.
-fn slowest(users: &BTreeMap<String, String>) -> Option<&String> {
+fn costliest_hash(users: &BTreeMap<String, String>) -> Option<&String> {
     users.values().max_by_key(|hash| cost(hash).unwrap_or(0))
 }
 
@@ -155,11 +155,11 @@ fn verify_all(called: &Receiver<()>, queue: &Mutex<FairQueue<Check>>) {
             continue;
         };
         // The client may have disconnected.
-        if !check.answer.is_closed() {
+        if !check.reply.is_closed() {
             let is_right = bcrypt::verify(&check.password, &check.hash);
             let is_right = is_right.unwrap_or(false) && check.is_user;
-            locked(queue).note(from, is_right);
-            let _ = check.answer.send(is_right);
+            locked(queue).record_result(from, is_right);
+            let _ = check.reply.send(is_right);
         }
     }
 }
@@ -226,7 +226,8 @@ mod tests {
         let slow = bcrypt::hash_with_salt("x", 12, [7; 16]).unwrap();
         users.insert("slow".to_owned(), slow.to_string());
         let guesses = (0..2 * WAITING_MAX).map(|n| {
-            let (passwords, users) = (&passwords, &users);
+            let passwords = &passwords;
+            let users = &users;
             async move { passwords.check(FAR, users, "slow", &[n as u8]).await }
         });
         let guesses = futures_util::future::join_all(guesses);
@@ -246,12 +247,14 @@ mod tests {
         let mut users = users();
         let slow = bcrypt::hash_with_salt("x", 10, [7; 16]).unwrap();
         users.insert("slow".to_owned(), slow.to_string());
-        let answered = std::cell::Cell::new(0);
+        let responded = std::cell::Cell::new(0);
         let guess = |n: usize| {
-            let (passwords, users, answered) = (&passwords, &users, &answered);
+            let passwords = &passwords;
+            let users = &users;
+            let responded = &responded;
             async move {
                 let verdict = passwords.check(FAR, users, "slow", &[n as u8]).await;
-                answered.set(answered.get() + usize::from(verdict == Verdict::Wrong));
+                responded.set(responded.get() + usize::from(verdict == Verdict::Wrong));
                 verdict
             }
         };
@@ -259,7 +262,7 @@ mod tests {
         let guesses = futures_util::future::join_all((0..2 * WAITING_MAX).map(guess));
         let login = async {
             let verdict = passwords.check(NEAR, &users, "ann", b"one").await;
-            (verdict, answered.get())
+            (verdict, responded.get())
         };
         let (guesses, (verdict, before)) = futures_util::future::join(guesses, login).await;
         assert_eq!(verdict, Verdict::Right);
@@ -270,10 +273,10 @@ mod tests {
     #[test]
     fn an_unknown_name_uses_the_slowest_hash() {
         let mut users = users();
-        assert!(slowest(&BTreeMap::new()).is_none());
+        assert!(costliest_hash(&BTreeMap::new()).is_none());
         let slow = bcrypt::hash_with_salt("x", 6, [7; 16]).unwrap();
         users.insert("aware".to_owned(), slow.to_string());
-        assert_eq!(slowest(&users), Some(&users["aware"]));
+        assert_eq!(costliest_hash(&users), Some(&users["aware"]));
     }
 
     #[test]

@@ -1,8 +1,8 @@
 //! Loads and hot-reloads `--web.config.file`, which sets TLS, response headers and users.
 
 use super::certificates::{self, PemFiles};
-use super::figures::{Figures, FiguresNow};
 use super::passwords::{Passwords, Verdict};
+use super::stats::{FiguresNow, ServerStats};
 use axum::http::{HeaderName, HeaderValue};
 use ringscrape_config::read_web_with_skipped;
 use ringscrape_config::text;
@@ -43,10 +43,10 @@ pub struct Sites {
     path: Option<PathBuf>,
     current: watch::Sender<Arc<Site>>,
     polls: Mutex<PollState>,
-    pub(super) figures: Figures,
+    pub(super) stats: ServerStats,
     /// The password checker; `None` without a web configuration file.
     passwords: Option<Passwords>,
-    for_pushes: AtomicUsize,
+    push_connections: AtomicUsize,
 }
 
 /// A hash of the content of all files.
@@ -54,10 +54,10 @@ type Fingerprint = [u8; 32];
 
 struct PollState {
     /// The hash of the files that were last loaded, successfully or not.
-    tried: Fingerprint,
+    last_loaded: Fingerprint,
     result: Result<(), String>,
     /// The hash of the files at the last poll.
-    seen: Fingerprint,
+    last_polled: Fingerprint,
 }
 
 /// The parsed web configuration and the PEM files that it names.
@@ -176,24 +176,25 @@ impl Sites {
             path: path.map(Path::to_owned),
             current: watch::Sender::new(Arc::new(site)),
             polls: Mutex::new(PollState {
-                tried: fingerprint,
+                last_loaded: fingerprint,
                 result: Ok(()),
-                seen: fingerprint,
+                last_polled: fingerprint,
             }),
-            figures: Figures::new(clock::now_ms()),
+            stats: ServerStats::new(clock::now_ms()),
             passwords: path.map(|_| Passwords::start()).transpose()?,
-            for_pushes: AtomicUsize::new(0),
+            push_connections: AtomicUsize::new(0),
         }))
     }
 
-    /// Gives each listener room for this many more connections, which senders keep open.
+    /// Lets each listener accept this many more connections, for the senders of pushes, which keep
+    /// theirs open.
     #[doc(hidden)]
     pub fn allow_for_pushes(&self, connections: usize) {
-        self.for_pushes.store(connections, Ordering::Relaxed);
+        self.push_connections.store(connections, Ordering::Relaxed);
     }
 
-    pub(super) fn for_pushes(&self) -> usize {
-        self.for_pushes.load(Ordering::Relaxed)
+    pub(super) fn push_connections(&self) -> usize {
+        self.push_connections.load(Ordering::Relaxed)
     }
 
     /// The web configuration in use.
@@ -215,19 +216,19 @@ impl Sites {
         match verdict {
             Verdict::Right => {}
             Verdict::Wrong => self.note_unauthorized(),
-            Verdict::Busy => Figures::add(&self.figures.passwords_busy),
+            Verdict::Busy => ServerStats::add(&self.stats.passwords_busy),
         }
         verdict
     }
 
     /// Counts a request rejected for a missing or wrong password.
     pub fn note_unauthorized(&self) {
-        Figures::add(&self.figures.passwords_wrong);
+        ServerStats::add(&self.stats.passwords_wrong);
     }
 
     /// A snapshot of the web server's metrics.
     pub fn figures_now(&self) -> FiguresNow {
-        let mut now = self.figures.now();
+        let mut now = self.stats.snapshot();
         now.is_loaded = now.is_loaded.filter(|_| self.path.is_some());
         now.certificate_expires_s = self.current.borrow().certificate_expires_s;
         now
@@ -256,27 +257,27 @@ impl Sites {
         }
     }
 
-    /// Reloads the files if they changed. If the operator asked for the reload (`is_asked`), a
+    /// Reloads the files if they changed. If the operator asked for the reload (`is_requested`), a
     /// change applies without waiting for a second poll, and an error is logged even if it was
     /// logged before.
-    fn reload_if_changed(&self, is_asked: bool) -> Result<(), String> {
+    fn reload_if_changed(&self, is_requested: bool) -> Result<(), String> {
         let Some(path) = &self.path else {
             return Ok(());
         };
         let mut polls = self.polls.lock().unwrap_or_else(PoisonError::into_inner);
         let (files, fingerprint) = WebFiles::new(path);
-        let is_new = fingerprint != polls.tried;
-        let is_due = is_asked || fingerprint == polls.seen;
-        polls.seen = fingerprint;
-        if !is_due || (!is_new && polls.result.is_ok()) || (!is_new && !is_asked) {
+        let is_new = fingerprint != polls.last_loaded;
+        let is_due = is_requested || fingerprint == polls.last_polled;
+        polls.last_polled = fingerprint;
+        if !is_due || (!is_new && polls.result.is_ok()) || (!is_new && !is_requested) {
             return polls.result.clone();
         }
         let site = files.and_then(WebFiles::into_site);
-        polls.tried = fingerprint;
+        polls.last_loaded = fingerprint;
         polls.result = site.map(|site| {
             site.warn();
             self.current.send_replace(Arc::new(site));
-            self.figures
+            self.stats
                 .loaded_ms
                 .store(clock::now_ms(), Ordering::Relaxed);
             info!(file = %path.display(), "web configuration and certificates loaded");
@@ -288,7 +289,7 @@ impl Sites {
             );
         }
         let is_loaded = polls.result.is_ok();
-        self.figures.is_loaded.store(is_loaded, Ordering::Relaxed);
+        self.stats.is_loaded.store(is_loaded, Ordering::Relaxed);
         polls.result.clone()
     }
 }

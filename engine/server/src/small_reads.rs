@@ -1,14 +1,15 @@
 //! Keeps the buffer of a connection small.
 //!
-//! hyper doubles that whenever a read fills it, and an idle connection keeps it. Its own limit is
-//! too high for thousands of senders, because it is also the limit for a request's head.
+//! hyper doubles the buffer whenever a read fills it, and an idle connection keeps the buffer.
+//! hyper's own limit is too high for thousands of senders, because it is also the limit for a
+//! request's head.
 
 use std::io::{IoSlice, Result};
 use std::pin::Pin;
 use std::task::{Context, Poll};
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, ReadBuf};
 
-/// No read fills a buffer of 32 KiB.
+/// One byte less than 32 KiB, so that no read fills a buffer of that size and makes it grow.
 const READ_BYTES_MAX: u64 = (32 << 10) - 1;
 
 /// A stream that is read in small pieces.

@@ -1,4 +1,4 @@
-//! Tests how web configurations are read, and that idle clients make room for others.
+//! Tests how web configurations are read, and that idle clients are evicted in favour of others.
 
 use super::*;
 use axum::Router;
@@ -154,11 +154,11 @@ async fn a_new_connection_evicts_the_oldest_idle_one() {
     let mut asking = TcpStream::connect(address).await.unwrap();
     let request = b"GET / HTTP/1.1\r\nHost: x\r\nConnection: close\r\n\r\n";
     asking.write_all(request).await.unwrap();
-    let mut answer = String::new();
-    asking.read_to_string(&mut answer).await.unwrap();
+    let mut response = String::new();
+    asking.read_to_string(&mut response).await.unwrap();
     assert!(
-        answer.starts_with("HTTP/1.1 200 OK\r\n") && answer.ends_with("here"),
-        "{answer}"
+        response.starts_with("HTTP/1.1 200 OK\r\n") && response.ends_with("here"),
+        "{response}"
     );
     // The oldest connection was closed; the newest is still open.
     let mut byte = [0];

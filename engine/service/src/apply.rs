@@ -17,10 +17,10 @@ pub struct Catalog {
     revision: u64,
     known: BTreeMap<Arc<str>, CatalogEntry>,
     /// The job names of all valid configurations.
-    claims: Claims,
+    job_names: Claims,
     /// Configurations that do not run because another configuration already uses one of their job
     /// names.
-    refused: BTreeSet<Arc<str>>,
+    conflicting: BTreeSet<Arc<str>>,
 }
 
 /// One stored configuration.
@@ -62,8 +62,8 @@ impl Catalog {
             reader: Arc::new(Reader::new(rules)),
             revision: 0,
             known: BTreeMap::new(),
-            claims: Claims::default(),
-            refused: BTreeSet::new(),
+            job_names: Claims::default(),
+            conflicting: BTreeSet::new(),
         }
     }
 
@@ -88,13 +88,13 @@ impl Catalog {
             return;
         }
         self.reader = reader;
-        self.claims = Claims::default();
+        self.job_names = Claims::default();
         for (name, known) in &mut self.known {
             let read = self.reader.take(name, &known.stored.text);
-            known.read = same_or(&known.read, read);
-            self.claims.add(name, known.job_names());
+            known.read = reuse_if_equal(&known.read, read);
+            self.job_names.add(name, known.job_names());
         }
-        self.settle();
+        self.resolve_conflicts();
     }
 
     /// Updates the catalog to match `configs`. Returns the names of configurations that were added,
@@ -107,7 +107,7 @@ impl Catalog {
         for name in &changed {
             self.reader.forget(name);
             if let Some(known) = self.known.remove(name) {
-                self.claims.remove(name, known.job_names());
+                self.job_names.remove(name, known.job_names());
             }
         }
         for (name, stored) in found.fresh {
@@ -117,21 +117,21 @@ impl Catalog {
                 if is_same_text {
                     continue;
                 }
-                self.claims.remove(name, known.job_names());
+                self.job_names.remove(name, known.job_names());
                 known.read = self.reader.take(name, &stored.text);
-                self.claims.add(name, known.job_names());
+                self.job_names.add(name, known.job_names());
             } else {
                 let known = CatalogEntry {
                     stored: stored.clone(),
                     read: self.reader.take(name, &stored.text),
                     conflict: None,
                 };
-                self.claims.add(name, known.job_names());
+                self.job_names.add(name, known.job_names());
                 self.known.insert(name.clone(), known);
             }
             changed.push(name.clone());
         }
-        changed.extend(self.settle());
+        changed.extend(self.resolve_conflicts());
         changed.sort_unstable();
         changed.dedup();
         changed
@@ -139,14 +139,14 @@ impl Catalog {
 
     /// Decides conflicts over job names again, and returns the configurations whose outcome
     /// changed.
-    fn settle(&mut self) -> Vec<Arc<str>> {
-        let contenders = self.claims.contenders();
+    fn resolve_conflicts(&mut self) -> Vec<Arc<str>> {
+        let contenders = self.job_names.conflicting_configs();
         let contenders = contenders.iter();
         let conflicts = conflicts(contenders.filter_map(|name| self.known.get_key_value(name)));
-        let before = std::mem::take(&mut self.refused);
-        self.refused = conflicts.keys().cloned().collect();
+        let before = std::mem::take(&mut self.conflicting);
+        self.conflicting = conflicts.keys().cloned().collect();
         let mut changed = Vec::new();
-        for name in before.union(&self.refused) {
+        for name in before.union(&self.conflicting) {
             let Some(known) = self.known.get_mut(name) else {
                 continue;
             };
@@ -190,10 +190,10 @@ fn conflicts<'a>(
 
 /// Returns `before` if it equals the newly parsed `fresh`, so that the configuration's jobs are not
 /// restarted. Otherwise returns `fresh`.
-fn same_or(before: &Read, fresh: Read) -> Read {
-    match *before == fresh {
+fn reuse_if_equal(before: &Read, parsed: Read) -> Read {
+    match *before == parsed {
         true => before.clone(),
-        false => fresh,
+        false => parsed,
     }
 }
 
@@ -224,7 +224,7 @@ mod tests {
 
     fn configs(stored: &[(&str, u64, String)]) -> Configs {
         let config = |(name, at, text): &(&str, u64, String)| StoredConfig::new(name, text, *at);
-        let revision = stored.iter().map(|one| one.1).max().unwrap_or(0);
+        let revision = stored.iter().map(|config| config.1).max().unwrap_or(0);
         Configs::new(revision, stored.iter().map(config).collect())
     }
 
@@ -304,7 +304,7 @@ mod tests {
                 let mut taken = BTreeSet::new();
                 for (name, known) in catalog.known() {
                     prop_assert_eq!(known.conflict.as_ref(), refused.get(name));
-                    for job in known.running().iter().flat_map(|one| one.job_names()) {
+                    for job in known.running().iter().flat_map(|instance| instance.job_names()) {
                         prop_assert!(taken.insert(job.to_owned()));
                     }
                 }
@@ -315,7 +315,8 @@ mod tests {
                     .iter()
                     .map(|(name, known)| {
                         let running = known.running().into_iter();
-                        let jobs = running.flat_map(|one| one.job_names().map(str::to_owned));
+                        let jobs =
+                            running.flat_map(|instance| instance.job_names().map(str::to_owned));
                         (name.clone(), (u64::from(known.read.is_ok()), jobs.collect()))
                     })
                     .collect();

@@ -19,13 +19,13 @@ impl Claims {
     /// Registers the jobs of a configuration.
     pub fn add<'a>(&mut self, config: &Arc<str>, jobs: impl Iterator<Item = &'a str>) {
         for job in jobs {
-            let Some(holders) = self.by_job.get_mut(job) else {
-                let holders = BTreeSet::from([config.clone()]);
-                self.by_job.insert(job.to_owned(), holders);
+            let Some(configs_defining) = self.by_job.get_mut(job) else {
+                let configs_defining = BTreeSet::from([config.clone()]);
+                self.by_job.insert(job.to_owned(), configs_defining);
                 continue;
             };
-            holders.insert(config.clone());
-            if holders.len() > 1 {
+            configs_defining.insert(config.clone());
+            if configs_defining.len() > 1 {
                 self.contested.insert(job.to_owned());
             }
         }
@@ -34,14 +34,14 @@ impl Claims {
     /// Unregisters the jobs of a configuration.
     pub fn remove<'a>(&mut self, config: &str, jobs: impl Iterator<Item = &'a str>) {
         for job in jobs {
-            let Some(holders) = self.by_job.get_mut(job) else {
+            let Some(configs_defining) = self.by_job.get_mut(job) else {
                 continue;
             };
-            holders.remove(config);
-            if holders.len() < 2 {
+            configs_defining.remove(config);
+            if configs_defining.len() < 2 {
                 self.contested.remove(job);
             }
-            if holders.is_empty() {
+            if configs_defining.is_empty() {
                 self.by_job.remove(job);
             }
         }
@@ -53,9 +53,9 @@ impl Claims {
     }
 
     /// The configurations that share a job name with another.
-    pub(crate) fn contenders(&self) -> BTreeSet<Arc<str>> {
-        let holders = self.contested.iter().flat_map(|job| self.holders(job));
-        holders.cloned().collect()
+    pub(crate) fn conflicting_configs(&self) -> BTreeSet<Arc<str>> {
+        let configs_defining = self.contested.iter().flat_map(|job| self.holders(job));
+        configs_defining.cloned().collect()
     }
 }
 
@@ -74,7 +74,8 @@ pub fn difference<'a, T>(
     stored: &'a BTreeMap<Arc<str>, Arc<StoredConfig>>,
     is_same: impl Fn(&T, &Arc<StoredConfig>) -> bool,
 ) -> Difference<'a> {
-    let (mut gone, mut fresh) = (Vec::new(), Vec::new());
+    let mut gone = Vec::new();
+    let mut fresh = Vec::new();
     let mut known = known.iter().peekable();
     for (name, config) in stored {
         while let Some((before, _)) = known.next_if(|(before, _)| *before < name) {
@@ -114,17 +115,21 @@ mod tests {
                 claims.remove(&name(config), before.iter().map(String::as_str));
                 claims.add(&name(config), jobs.iter().map(String::as_str));
             }
-            let mut contenders = BTreeSet::new();
+            let mut conflicting_configs = BTreeSet::new();
             for job in ["j0", "j1", "j2", "j3"] {
-                let has = |jobs: &Vec<String>| jobs.iter().any(|one| one == job);
-                let holders = all.iter().filter(|(_, jobs)| has(jobs));
-                let holders: Vec<Arc<str>> = holders.map(|(config, _)| name(*config)).collect();
-                prop_assert_eq!(claims.holders(job).cloned().collect::<Vec<_>>(), holders.clone());
-                if holders.len() > 1 {
-                    contenders.extend(holders);
+                let has = |jobs: &Vec<String>| jobs.iter().any(|name| name == job);
+                let configs_defining = all.iter().filter(|(_, jobs)| has(jobs));
+                let configs_defining: Vec<Arc<str>> =
+                    configs_defining.map(|(config, _)| name(*config)).collect();
+                prop_assert_eq!(
+                    claims.holders(job).cloned().collect::<Vec<_>>(),
+                    configs_defining.clone()
+                );
+                if configs_defining.len() > 1 {
+                    conflicting_configs.extend(configs_defining);
                 }
             }
-            prop_assert_eq!(claims.contenders(), contenders);
+            prop_assert_eq!(claims.conflicting_configs(), conflicting_configs);
         }
 
         #[test]

@@ -4,7 +4,7 @@
 //!
 //! An endpoint with the same settings as one in the node's configuration file is treated as that
 //! endpoint. Any other is identified by its URL, without credentials and query, and a hash of its
-//! settings. Equal settings therefore share a cursor (read position) in the write-ahead log, and
+//! settings. Equal settings therefore share a cursor (read position) in the WAL, and
 //! different settings never do. After a change the old endpoint keeps sending its backlog for a
 //! while.
 
@@ -12,8 +12,8 @@ use ringscrape_base::key::TargetKey;
 use ringscrape_client::reach;
 use ringscrape_config::scraping_service::{InstanceLimits, Networks, ServiceSettings};
 use ringscrape_config::{
-    Config, Endpoint, Global, InstanceConfig, ScrapeConfig, ScrapeRules, StartAt, endpoint_hash,
-    format_duration, read_instance,
+    Config, Endpoint, EndpointConfig, Global, InstanceConfig, ScrapeConfig, ScrapeRules, StartAt,
+    format_duration, hash_endpoint, read_instance,
 };
 use ringscrape_model::labels::Labels;
 use ringscrape_model::routing::{member_identity, split_member};
@@ -93,7 +93,8 @@ impl Instance {
     pub fn parse(name: &str, text: &str, rules: &InstanceRules) -> Result<Self, Vec<String>> {
         let limits = &rules.limits;
         if exceeds(limits.config_bytes_max, text.len()) {
-            let (found, most) = (text.len(), limits.config_bytes_max);
+            let found = text.len();
+            let most = limits.config_bytes_max;
             return Err(vec![format!(
                 "the configuration has {found} bytes; at most {most} are allowed"
             )]);
@@ -101,8 +102,8 @@ impl Instance {
         let config = read_instance(text, &rules.defaults, &rules.secrets)
             .map_err(|problems| problems.iter().map(ToString::to_string).collect::<Vec<_>>())?;
         let mut problems = exceeded_limits(&config, limits);
-        problems.extend(short_intervals(&config, rules.interval_min_ms()));
-        problems.extend(out_of_reach(&config, &rules.networks));
+        problems.extend(short_interval_errors(&config, rules.interval_min_ms()));
+        problems.extend(forbidden_address_errors(&config, &rules.networks));
         for job in &config.scrape_configs {
             if rules.jobs.contains(&job.job_name) {
                 let name = &job.job_name;
@@ -119,7 +120,7 @@ impl Instance {
             .then(|| (ring_key(name), xxh3_64(text.as_bytes())));
         let mut jobs = Vec::<Arc<ScrapeConfig>>::with_capacity(config.scrape_configs.len());
         for job in &config.scrape_configs {
-            let mut job = bounded(job, rules, placement);
+            let mut job = with_limits(job, rules, placement);
             ringscrape_config::name_config_budget(&mut job, name);
             // Jobs with equal scrape rules share one `Arc` of them, so that their targets can share
             // cached relabelling results.
@@ -171,7 +172,7 @@ fn exceeded_limits(config: &InstanceConfig, limits: &InstanceLimits) -> Vec<Stri
 
 /// Returns an error message for each interval in `config` that is shorter than `least_ms`.
 /// Intervals set by target labels are checked later, when targets are discovered.
-fn short_intervals(config: &InstanceConfig, least_ms: u64) -> Vec<String> {
+fn short_interval_errors(config: &InstanceConfig, least_ms: u64) -> Vec<String> {
     let mut problems = Vec::new();
     for job in &config.scrape_configs {
         let sources = job.http_sd_configs.iter();
@@ -201,7 +202,7 @@ fn short_intervals(config: &InstanceConfig, least_ms: u64) -> Vec<String> {
 
 /// Errors for URLs whose IP address is outside the allowed networks. Host names are checked when
 /// they are resolved.
-fn out_of_reach(config: &InstanceConfig, networks: &Networks) -> Vec<String> {
+fn forbidden_address_errors(config: &InstanceConfig, networks: &Networks) -> Vec<String> {
     let mut urls = Vec::new();
     for job in &config.scrape_configs {
         urls.extend(job.http_client.urls());
@@ -224,22 +225,22 @@ fn out_of_reach(config: &InstanceConfig, networks: &Networks) -> Vec<String> {
 
 /// Applies the limits of stored configurations to a job. With `distribute_by: config`, `placement`
 /// is the configuration's ring position and the hash of its text.
-fn bounded(
+fn with_limits(
     job: &ScrapeConfig,
     rules: &InstanceRules,
     placement: Option<(TargetKey, u64)>,
 ) -> ScrapeConfig {
-    let lower = |own: u64, limit: u64| match (own, limit) {
-        (own, 0) => own,
+    let lower = |configured: u64, limit: u64| match (configured, limit) {
+        (configured, 0) => configured,
         (0, limit) => limit,
-        (own, limit) => own.min(limit),
+        (configured, limit) => configured.min(limit),
     };
     let networks = Some(rules.networks.clone());
-    let mut bounded = job.clone();
-    bounded.unit = placement.map(|(key, _)| key);
-    bounded.interval_min_ms = rules.interval_min_ms();
-    bounded.unit_version = placement.map_or(0, |(_, hash)| hash);
-    bounded.rules = Arc::new(ScrapeRules {
+    let mut with_limits = job.clone();
+    with_limits.unit = placement.map(|(key, _)| key);
+    with_limits.interval_min_ms = rules.interval_min_ms();
+    with_limits.unit_version = placement.map_or(0, |(_, hash)| hash);
+    with_limits.rules = Arc::new(ScrapeRules {
         sample_limit: lower(job.rules.sample_limit, rules.limits.series_max),
         body_size_limit_bytes: lower(job.rules.body_size_limit_bytes, rules.limits.bytes_max),
         networks: networks.clone(),
@@ -249,15 +250,15 @@ fn bounded(
     // so that the job can exceed the limit and its scrapes can report that.
     let most = rules.limits.targets_max.saturating_mul(2);
     let targets_max = Some(most).filter(|most| *most > 0);
-    for source in &mut bounded.sd_configs {
+    for source in &mut with_limits.sd_configs {
         source.targets_max = targets_max;
         source.networks.clone_from(&networks);
     }
-    for source in &mut bounded.http_sd_configs {
+    for source in &mut with_limits.http_sd_configs {
         source.targets_max = targets_max;
         source.networks.clone_from(&networks);
     }
-    bounded
+    with_limits
 }
 
 fn endpoints(
@@ -269,21 +270,22 @@ fn endpoints(
     let own = given.unwrap_or_else(|| rules.endpoints.clone());
     let mut endpoints = Vec::<Arc<Endpoint>>::with_capacity(own.len());
     for endpoint in own {
-        let mut endpoint = (*endpoint).clone();
+        let mut endpoint = EndpointConfig::from(&*endpoint);
         endpoint.external_labels = external_labels.clone();
-        let same = |file: &&Arc<Endpoint>| endpoint_hash(file) == endpoint_hash(&endpoint);
+        let hash = hash_endpoint(&endpoint);
+        let same = |file: &&Arc<Endpoint>| hash_endpoint(&EndpointConfig::from(&***file)) == hash;
         let endpoint = match rules.endpoints.iter().find(same) {
             Some(file) => file.clone(),
             None => {
                 endpoint.identity = identity(&endpoint);
-                // A new endpoint must not inherit the log position of another configuration's
+                // A new endpoint must not inherit the WAL position of another configuration's
                 // endpoint.
                 endpoint.former_identities.clear();
                 endpoint.start_at = StartAt::Now;
                 // Endpoints from the node's own configuration file are not restricted to the
                 // allowed networks.
                 endpoint.networks = is_given.then(|| rules.networks.clone());
-                Arc::new(endpoint)
+                Arc::new(Endpoint::from(&endpoint))
             }
         };
         if endpoints.iter().all(|e| e.identity != endpoint.identity) {
@@ -295,14 +297,16 @@ fn endpoints(
 
 /// An identity is shown to users, so it has neither the URL's query nor any header, which may hold
 /// secrets.
-fn identity(endpoint: &Endpoint) -> String {
-    let member = split_member(&endpoint.identity).filter(|_| endpoint.routing().spread.is_some());
+fn identity(endpoint: &EndpointConfig) -> String {
+    let member = split_member(&endpoint.identity).filter(|_| endpoint.routing.spread.is_some());
     let Some((name, url)) = member else {
-        let (url, hash) = (endpoint.display_url(), endpoint_hash(endpoint));
+        let url = endpoint.display_url();
+        let hash = hash_endpoint(endpoint);
         return format!("{url} #{hash:016x}");
     };
-    // The URLs of one entry divide its series only if they have the same name.
-    let hash = endpoint_hash(&Endpoint {
+    // The URLs of one `remote_write` entry split the series among themselves only if they all have
+    // the same name.
+    let hash = hash_endpoint(&EndpointConfig {
         url: String::new(),
         ..endpoint.clone()
     });

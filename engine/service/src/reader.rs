@@ -8,7 +8,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 /// The limit on the total size of cached configurations that were validated but have not appeared
 /// in the store.
-const LOOSE_BYTES_MAX: usize = 64 << 20;
+const UNSTORED_BYTES_MAX: usize = 64 << 20;
 
 thread_local! {
     /// How many configurations this thread has parsed. Tests check that the control thread parses
@@ -24,21 +24,21 @@ pub type Read = Result<Arc<Instance>, Arc<[String]>>;
 pub struct Reader {
     rules: InstanceRules,
     /// The cache. Its lock is not held while a configuration is parsed.
-    remembered: Mutex<Remembered>,
+    cache: Mutex<ParseCache>,
 }
 
 #[derive(Debug, Default)]
-struct Remembered {
+struct ParseCache {
     /// The most recently parsed text of each configuration, by name.
     by_name: HashMap<Arc<str>, Entry>,
     /// The total bytes of cached configurations that were not seen in the store.
-    loose_bytes: usize,
+    unstored_bytes: usize,
 }
 
 #[derive(Debug)]
 struct Entry {
     text: Arc<str>,
-    read: Read,
+    parsed: Read,
     is_stored: bool,
 }
 
@@ -47,7 +47,7 @@ impl Reader {
     pub fn new(rules: InstanceRules) -> Self {
         Self {
             rules,
-            remembered: Mutex::default(),
+            cache: Mutex::default(),
         }
     }
 
@@ -68,11 +68,11 @@ impl Reader {
 
     /// Drops a deleted configuration from the cache.
     pub fn forget(&self, name: &str) {
-        self.remembered().remove(name);
+        self.cache().remove(name);
     }
 
     fn read(&self, name: &Arc<str>, text: &Arc<str>, is_stored: bool) -> Read {
-        if let Some(read) = self.remembered().find(name, text, is_stored) {
+        if let Some(read) = self.cache().find(name, text, is_stored) {
             return read;
         }
         READ_HERE.set(READ_HERE.get() + 1);
@@ -81,21 +81,21 @@ impl Reader {
             .map_err(Arc::from);
         let entry = Entry {
             text: text.clone(),
-            read: read.clone(),
+            parsed: read.clone(),
             is_stored,
         };
-        self.remembered().insert(name, entry);
+        self.cache().insert(name, entry);
         read
     }
 
-    fn remembered(&self) -> MutexGuard<'_, Remembered> {
+    fn cache(&self) -> MutexGuard<'_, ParseCache> {
         // The lock cannot be poisoned, because nothing panics while it is held.
-        let locked = self.remembered.lock();
+        let locked = self.cache.lock();
         locked.unwrap_or_else(PoisonError::into_inner)
     }
 }
 
-impl Remembered {
+impl ParseCache {
     fn find(&mut self, name: &str, text: &Arc<str>, is_stored: bool) -> Option<Read> {
         let entry = self.by_name.get_mut(name)?;
         if entry.text != *text {
@@ -103,20 +103,20 @@ impl Remembered {
         }
         if is_stored && !entry.is_stored {
             entry.is_stored = true;
-            self.loose_bytes -= entry.text.len();
+            self.unstored_bytes -= entry.text.len();
         }
-        Some(entry.read.clone())
+        Some(entry.parsed.clone())
     }
 
     fn insert(&mut self, name: &Arc<str>, entry: Entry) {
         self.remove(name);
         if !entry.is_stored {
-            let loose = self.loose_bytes + entry.text.len();
-            if loose > LOOSE_BYTES_MAX {
+            let loose = self.unstored_bytes + entry.text.len();
+            if loose > UNSTORED_BYTES_MAX {
                 self.by_name.retain(|_, entry| entry.is_stored);
-                self.loose_bytes = 0;
+                self.unstored_bytes = 0;
             }
-            self.loose_bytes += entry.text.len();
+            self.unstored_bytes += entry.text.len();
         }
         self.by_name.insert(name.clone(), entry);
     }
@@ -125,7 +125,7 @@ impl Remembered {
         if let Some(entry) = self.by_name.remove(name)
             && !entry.is_stored
         {
-            self.loose_bytes -= entry.text.len();
+            self.unstored_bytes -= entry.text.len();
         }
     }
 }
@@ -151,7 +151,8 @@ mod tests {
 
     #[test]
     fn a_text_is_read_once_whoever_asks() {
-        let (reader, name) = (reader(), Arc::from("a"));
+        let reader = reader();
+        let name = Arc::from("a");
         let first = reader.try_out(&name, &job("j")).unwrap();
         // As if read back from a store: an equal text in a different `Arc`.
         let stored = reader.take(&name, &job("j")).unwrap();
@@ -171,14 +172,14 @@ mod tests {
     fn what_is_never_stored_is_bounded() {
         let reader = reader();
         let stored = reader.take(&Arc::from("stored"), &job("s")).unwrap();
-        let large: Arc<str> = format!("#{}", "x".repeat(LOOSE_BYTES_MAX / 4)).into();
+        let large: Arc<str> = format!("#{}", "x".repeat(UNSTORED_BYTES_MAX / 4)).into();
         for index in 0..20 {
             reader.try_out(&index.to_string().into(), &large).unwrap();
-            let remembered = reader.remembered();
-            let loose = remembered.by_name.values().filter(|one| !one.is_stored);
-            let bytes: usize = loose.map(|one| one.text.len()).sum();
-            assert_eq!(bytes, remembered.loose_bytes);
-            assert!(bytes <= LOOSE_BYTES_MAX);
+            let cache = reader.cache();
+            let loose = cache.by_name.values().filter(|entry| !entry.is_stored);
+            let bytes: usize = loose.map(|entry| entry.text.len()).sum();
+            assert_eq!(bytes, cache.unstored_bytes);
+            assert!(bytes <= UNSTORED_BYTES_MAX);
         }
         let again = reader.take(&Arc::from("stored"), &job("s")).unwrap();
         assert!(Arc::ptr_eq(&stored, &again));

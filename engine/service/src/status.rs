@@ -75,14 +75,14 @@ pub struct ConfigStatus {
 /// Which revision of a configuration one node has applied.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub struct Applied {
-    /// The applied revision; `None` if the node does not know the configuration or did not answer.
+    /// The applied revision; `None` if the node does not know the configuration or did not respond.
     pub revision: Option<u64>,
-    /// Why the node did not answer or cannot reach its store; empty otherwise.
+    /// Why the node did not respond or cannot reach its store; empty otherwise.
     pub error: String,
 }
 
 /// Merges the nodes' reports into one status per configuration, sorted by name.
-/// `ConfigStatus::applied` also lists the nodes that did not answer.
+/// `ConfigStatus::applied` also lists the nodes that did not respond.
 pub fn across(nodes: &BTreeMap<String, Result<NodeConfigs, String>>) -> Vec<ConfigStatus> {
     let mut all = BTreeMap::<&str, ConfigStatus>::new();
     for (node, report) in nodes {
@@ -117,7 +117,11 @@ impl ConfigStatus {
             (a, b) => a.or(b),
         };
         // A node with an older revision may report other jobs and endpoints.
-        let newest = self.applied.values().filter_map(|one| one.revision).max();
+        let newest = self
+            .applied
+            .values()
+            .filter_map(|applied| applied.revision)
+            .max();
         if newest.is_none_or(|newest| newest < config.revision) {
             self.jobs.clone_from(&config.jobs);
             self.endpoints.clone_from(&config.endpoints);
@@ -176,7 +180,7 @@ mod tests {
         let nodes = BTreeMap::from([
             ("n1".to_owned(), node(first, "")),
             ("n2".to_owned(), node(second, "etcd is away")),
-            ("n3".to_owned(), Err("no answer".to_owned())),
+            ("n3".to_owned(), Err("no response".to_owned())),
         ]);
         let all = across(&nodes);
         let [a, b] = &all[..] else {
@@ -193,7 +197,7 @@ mod tests {
         let applied = |node: &str| (a.applied[node].revision, a.applied[node].error.as_str());
         assert_eq!(applied("n1"), (Some(7), ""));
         assert_eq!(applied("n2"), (Some(6), "etcd is away"));
-        assert_eq!(applied("n3"), (None, "no answer"));
+        assert_eq!(applied("n3"), (None, "no response"));
         assert!(!b.is_running && b.owners.is_empty());
         assert_eq!(b.refusals, ["taken"]);
         assert_eq!(b.applied["n2"].revision, None);

@@ -7,21 +7,22 @@ use nix::errno::Errno;
 use std::cell::Cell;
 use std::path::{Path, PathBuf};
 
-/// Returns the text of a file.
-pub(crate) type Read<'a> = &'a dyn Fn(&Path) -> Option<String>;
+/// A function that returns the text of a file.
+pub(crate) type ReadFile<'a> = &'a dyn Fn(&Path) -> Option<String>;
 
-/// Runs `find` on the real files. Also returns false if no descriptor was left for one of them.
-pub(crate) fn find_in_files<T>(find: impl FnOnce(Read<'_>) -> T) -> (T, bool) {
-    let is_sure = Cell::new(true);
+/// Runs `find` on the real files. The second result is false if a file could not be read because
+/// the process had run out of file descriptors.
+pub(crate) fn find_in_files<T>(find: impl FnOnce(ReadFile<'_>) -> T) -> (T, bool) {
+    let is_reliable = Cell::new(true);
     let found = find(&|path| {
         let text = std::fs::read_to_string(path);
         let code = text.as_ref().err().and_then(std::io::Error::raw_os_error);
         if let Some(Errno::EMFILE | Errno::ENFILE) = code.map(Errno::from_raw) {
-            is_sure.set(false);
+            is_reliable.set(false);
         }
         text.ok()
     });
-    (found, is_sure.get())
+    (found, is_reliable.get())
 }
 
 /// The lines of `/proc/self/mountinfo` that are about cgroups. Listing them takes milliseconds on a
@@ -39,14 +40,14 @@ impl Cgroups {
         Self(lines.filter(|line| line.contains(" - cgroup")).collect())
     }
 
-    /// The present CPU quota in cores, rounded up, if there is one. While descriptors are short, it
-    /// counts as one core, so that no shard is added on a guess.
+    /// The current CPU quota in cores, rounded up, if there is one. If the process has run out of
+    /// file descriptors, returns one core, so that no shard is added on a guess.
     pub fn quota_cores(&self) -> Option<usize> {
-        let (cores, is_sure) = find_in_files(|read| self.find_quota(read));
-        if is_sure { cores } else { Some(1) }
+        let (cores, is_reliable) = find_in_files(|read| self.find_quota(read));
+        if is_reliable { cores } else { Some(1) }
     }
 
-    fn find_quota(&self, read: Read<'_>) -> Option<usize> {
+    fn find_quota(&self, read: ReadFile<'_>) -> Option<usize> {
         let cores = |folder: &PathBuf| {
             let of_version_1 = || {
                 let quota = read(&folder.join("cpu.cfs_quota_us"))?;
@@ -63,8 +64,9 @@ impl Cgroups {
         self.folders("cpu", read).iter().filter_map(cores).min()
     }
 
-    /// The folders of the process' cgroups with this controller, and of all visible ones above.
-    pub(crate) fn folders(&self, controller: &str, read: Read<'_>) -> Vec<PathBuf> {
+    /// The folders of the process' cgroups with this controller, and of all their visible
+    /// ancestors.
+    pub(crate) fn folders(&self, controller: &str, read: ReadFile<'_>) -> Vec<PathBuf> {
         let groups = read(Path::new("/proc/self/cgroup")).unwrap_or_default();
         let below = |mount| folders_below(mount, &groups, controller);
         self.0.lines().filter_map(below).flatten().collect()

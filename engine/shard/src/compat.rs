@@ -1,16 +1,18 @@
 //! Keeps the released items that the engine no longer uses, and converts them at the edge.
 
+pub mod figures;
+
 use crate::executor::{Io, Thread};
 use crate::inbox::{Inbox, Message};
-use crate::interface::figures::ShardFigures;
 use crate::interface::options::ShardOptions;
 use crate::interface::status::{TargetMetadata, TargetStatus};
 use crate::interface::*;
 use crate::scraping::access::AccessLoader;
 use crate::shared::Shared;
 use crate::thread;
-use ringscrape_config::Endpoint;
-use ringscrape_remote_write::internal::{Awaited, Form, Outgoing};
+use figures::ShardFigures;
+use ringscrape_config::{Endpoint, EndpointConfig};
+use ringscrape_remote_write::internal::{FenceWait, Form, OutgoingRequest};
 use ringscrape_remote_write::post::{self, ShardRequest};
 use ringscrape_target::{CompactTarget, Target};
 use ringscrape_wal::definition::Route;
@@ -174,7 +176,7 @@ struct ReleasedInbox {
 }
 
 impl Inbox for ReleasedInbox {
-    fn take(&mut self) -> Option<Message> {
+    fn try_take(&mut self) -> Option<Message> {
         let message = self.messages.try_recv().ok()?;
         Some(Message::of(message, self.shard, self.shard_count))
     }
@@ -200,7 +202,7 @@ impl Message {
             ToShard::Resolved(..) | ToShard::OldLogsSent { .. } => Self::Add(Vec::new()),
             ToShard::Remove(removals) => Self::Remove(removals),
             ToShard::TakeOver(scrapes) => Self::TakeOver(scrapes),
-            ToShard::OldLogScrapes(scrapes) => Self::OldLogScrapes(scrapes),
+            ToShard::OldLogScrapes(scrapes) => Self::OldWalScrapes(scrapes),
             ToShard::HoldBack {
                 handover,
                 targets,
@@ -212,21 +214,32 @@ impl Message {
                 from: from.map(|from| vec![from; shard_count].into()),
                 at,
             },
-            ToShard::Release { handover, lacking } => Self::Release { handover, lacking },
-            ToShard::LogEnd(answer) => Self::LogEnd(answer),
+            ToShard::Release { handover, lacking } => Self::Release {
+                handover,
+                unacknowledged: lacking,
+            },
+            ToShard::LogEnd(answer) => Self::WalEnd(answer),
             ToShard::Lacking(ends, answer) => {
                 let own = ends.get(shard).into_iter().flatten();
-                let marks = own.map(|end| Awaited {
+                let marks = own.map(|end| FenceWait {
                     ends: vec![*end; shard_count],
                     fences_below: u64::MAX,
                     targets: None,
                 });
-                Self::Lacking(marks.collect(), answer)
+                Self::Unacknowledged(marks.collect(), answer)
             }
             ToShard::Pause => Self::Pause,
             ToShard::Resume => Self::Resume,
             ToShard::Access(answer) => Self::Access(answer),
-            ToShard::Figures(answer) => Self::Figures(answer),
+            ToShard::Figures(answer) => {
+                let (reply, response) = oneshot::channel::<stats::ShardStats>();
+                ringscrape_runtime::task::spawn(async move {
+                    if let Ok(stats) = response.await {
+                        drop(answer.send(stats.into()));
+                    }
+                });
+                Self::Stats(reply)
+            }
             ToShard::Statuses(answer) => Self::Statuses(answer),
             ToShard::Metadata(answer) => Self::Metadata(answer),
             ToShard::StatusesOf(keys, answer) => Self::StatusesOf(keys, answer),
@@ -261,10 +274,10 @@ pub struct EndpointChannel {
 impl From<EndpointLink> for Link {
     fn from(link: EndpointLink) -> Self {
         Self {
-            endpoint: link.endpoint,
+            endpoint: Arc::new(EndpointConfig::from(&*link.endpoint)),
             channel: link.channel.map(|channel| Channel {
                 requests: Box::new(channel.requests),
-                answers: channel.answers,
+                responses: channel.answers,
             }),
             form: link.form,
         }
@@ -272,7 +285,7 @@ impl From<EndpointLink> for Link {
 }
 
 impl Requests for mpsc::Sender<ShardRequest> {
-    fn offer(&self, shard: ShardIndex, request: Outgoing) -> Option<Outgoing> {
+    fn offer(&self, shard: ShardIndex, request: OutgoingRequest) -> Option<OutgoingRequest> {
         let Ok(room) = self.try_reserve() else {
             return Some(request);
         };
@@ -379,9 +392,11 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let (shard, reports) = start(dir.path());
         let send = |message| shard.mailbox.blocking_send(message).unwrap();
-        let (assignment, mut asked) = (assignment(), Vec::new());
+        let assignment = assignment();
+        let mut asked = Vec::new();
         for _ in 0..MAILBOX_MESSAGES_MAX {
-            let (key, series) = (assignment.target.key.0, Ending::Stale);
+            let key = assignment.target.key.0;
+            let series = Ending::Stale;
             for (change, count) in [
                 (ToShard::Add(vec![assignment.clone()]), 1),
                 (ToShard::Remove(vec![Removal { key, series }]), 0),
@@ -428,6 +443,24 @@ mod tests {
                 .body
                 .starts_with(b"\x01j")
         );
+        send(ToShard::Stop { deadline_ms: 0 });
+        shard.join();
+    }
+
+    #[test]
+    fn a_released_message_gets_the_released_counters() {
+        let dir = tempfile::tempdir().unwrap();
+        let (shard, _reports) = start(dir.path());
+        let send = |message| shard.mailbox.blocking_send(message).unwrap();
+        send(ToShard::Add(vec![assignment()]));
+        let has_scraped = |_| {
+            std::thread::sleep(std::time::Duration::from_millis(50));
+            let (reply, response) = oneshot::channel();
+            send(ToShard::Figures(reply));
+            let figures = response.blocking_recv().unwrap();
+            figures.scrapes.contains_key("test") && figures.log.records > 0
+        };
+        assert!((0..2_000).any(has_scraped));
         send(ToShard::Stop { deadline_ms: 0 });
         shard.join();
     }

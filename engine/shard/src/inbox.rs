@@ -8,17 +8,17 @@
 
 use crate::delivery::retired::RetiredDelivery;
 use crate::delivery::{aggregating, routing};
-use crate::inspection::{Task, questions};
-use crate::interface::figures::ShardFigures;
+use crate::inspection::{InspectionTask, requests};
+use crate::interface::stats::ShardStats;
 use crate::interface::status::{TargetMetadata, TargetStatus};
 use crate::interface::{AccessAnswer, CompactAssignment, Condition, CostReport, Link, Removal};
-use crate::log::folder::Folder;
+use crate::log::folder::StorageFolder;
 use crate::scraping::retired::RetiredScrapes;
 use crate::scraping::series_limits;
 use futures_util::future::BoxFuture;
-use ringscrape_cluster::now::{Now, SetBack};
+use ringscrape_cluster::now::{ClockStep, Now};
 use ringscrape_push::{Part, Refusal};
-use ringscrape_remote_write::internal::Awaited;
+use ringscrape_remote_write::internal::FenceWait;
 use ringscrape_remote_write::internal::ShardPoster;
 use ringscrape_runtime::task;
 use ringscrape_wal::scrape::{Position, Scrape};
@@ -27,8 +27,8 @@ use std::sync::Arc;
 use std::task::{Context, Poll};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc, oneshot};
 
-/// The most places of a mailbox that [`Questions`] take.
-const QUESTIONS_MAX: usize = 8;
+/// The most places of a mailbox that messages of an [`InspectSender`] take.
+const INSPECTIONS_MAX: usize = 8;
 
 /// The way to a shard.
 pub type Mailbox = mpsc::Sender<Message>;
@@ -50,9 +50,9 @@ pub enum Message {
     TakeOver(Vec<Arc<Scrape>>),
     /// The last scrapes of this shard's targets, read from logs written with a different number of
     /// shards.
-    OldLogScrapes(Vec<Arc<Scrape>>),
+    OldWalScrapes(Vec<Arc<Scrape>>),
     /// Hold back the samples of these targets until their previous owner has sent its own. `at`
-    /// receives the first position held back in the live log, which is its end without `from`.
+    /// receives the first position held back in the live WAL, which is its end without `from`.
     /// `targets` and `from` have one entry for each shard of the log that made the fence.
     HoldBack {
         handover: u64,
@@ -60,18 +60,18 @@ pub enum Message {
         from: Option<Arc<[Position]>>,
         at: oneshot::Sender<Position>,
     },
-    /// Release the samples held back for a handover, except for the `lacking` endpoints.
+    /// Release the samples held back for a handover, except for the `unacknowledged` endpoints.
     Release {
         handover: u64,
-        lacking: Arc<[String]>,
+        unacknowledged: Arc<[String]>,
     },
-    /// Asks where the log ends.
-    LogEnd(oneshot::Sender<Position>),
+    /// Asks where the WAL ends.
+    WalEnd(oneshot::Sender<Position>),
     /// Asks, for each mark, which endpoints have unsent records before it.
-    Lacking(Arc<[Awaited]>, oneshot::Sender<Vec<Vec<String>>>),
+    Unacknowledged(Arc<[FenceWait]>, oneshot::Sender<Vec<Vec<String>>>),
     /// Asks which endpoints and tenants are stalled, or are still sending samples from before this
     /// time (milliseconds since the Unix epoch).
-    /// The answer also has `Delivery::awaits_first_success`.
+    /// The response also has `Delivery::awaits_first_success`.
     Behind(i64, oneshot::Sender<(Vec<String>, bool)>),
     /// Pause: start no scrape until `Resume`.
     Pause,
@@ -83,7 +83,7 @@ pub enum Message {
     /// Answer to `FromShard::Access`.
     Access(AccessAnswer),
     /// Asks for the shard's counters and gauges, for `/metrics`.
-    Figures(oneshot::Sender<ShardFigures>),
+    Stats(oneshot::Sender<ShardStats>),
     /// Asks for the state of all targets.
     Statuses(oneshot::Sender<Vec<TargetStatus>>),
     /// Asks for the metric metadata of all targets.
@@ -102,9 +102,9 @@ pub enum Message {
     /// Asks whether the shard can retire now. Fences are in the way unless it is urgent (`true`).
     CanRetire(bool, oneshot::Sender<bool>),
     /// Asks for what the next shards need of this one, once it has stopped.
-    Retire(oneshot::Sender<Retired>),
+    Retire(oneshot::Sender<RetiredShard>),
     /// Go on from these shards, with these settings of aggregation. It must be the first message.
-    Inherit(Arc<[Retired]>, aggregating::Message),
+    Inherit(Arc<[RetiredShard]>, aggregating::Message),
     /// Write staleness markers for the series of these handed-over targets, which no node
     /// continues.
     EndSeries(Vec<Arc<Scrape>>),
@@ -119,27 +119,27 @@ pub enum Message {
     ShareTimestamps(bool),
     /// See `ShardLog::set_retention_bytes`.
     RetentionBytes(u64),
-    /// Asks for the shard's health: how many targets are up and down, and whether the log can be
+    /// Asks for the shard's health: how many targets are up and down, and whether the WAL can be
     /// written.
     Condition(oneshot::Sender<Condition>),
     /// Asks for the health of each target of the jobs that the cluster shares.
     SharedHealth(oneshot::Sender<Vec<ringscrape_cluster::fitness::TargetHealth>>),
     /// Like `Metrics`, at the moment that the shard stops.
-    LastFigures(oneshot::Sender<(ShardFigures, Vec<routing::Figures>)>),
-    /// Watch the log's files, which lie in this folder.
-    WatchLog(Arc<dyn Folder>),
+    LastStats(oneshot::Sender<(ShardStats, Vec<routing::RoutedQueueStats>)>),
+    /// Watch the WAL's files, which lie in this folder.
+    WatchWal(Arc<dyn StorageFolder>),
     /// Report the steps back of the wall clock since this reading.
-    WatchClock(mpsc::UnboundedSender<SetBack>, Now),
-    /// Work on this question between scrapes.
-    Inspect(Task),
+    WatchClock(mpsc::UnboundedSender<ClockStep>, Now),
+    /// Work on this request between scrapes.
+    Inspect(InspectionTask),
     /// A message about the limits on series.
     SeriesLimits(series_limits::LimitsMessage),
-    /// Asks for `Figures`, and for the losses, tenants and limits of each endpoint at that moment.
-    Metrics(oneshot::Sender<(ShardFigures, Vec<routing::Figures>)>),
+    /// Asks for `Stats`, and for the losses, tenants and limits of each endpoint at that moment.
+    Metrics(oneshot::Sender<(ShardStats, Vec<routing::RoutedQueueStats>)>),
     /// A message about aggregation.
     Aggregation(aggregating::Message),
-    /// A message from [`Questions`], with the place that it takes.
-    Question(Box<Message>, OwnedSemaphorePermit),
+    /// A message from an [`InspectSender`], with the permit that limits how many of them wait.
+    Limited(Box<Message>, OwnedSemaphorePermit),
     /// Append these pushed records, and reply once they are written.
     Push(Box<Part>, PushReply),
 }
@@ -147,7 +147,7 @@ pub enum Message {
 /// The way to answer a push. It keeps the push's turn, even if its sender has given up.
 #[derive(Debug)]
 pub struct PushReply {
-    answer: oneshot::Sender<Result<(), Refusal>>,
+    reply: oneshot::Sender<Result<(), Refusal>>,
     _turn: Arc<OwnedSemaphorePermit>,
 }
 
@@ -155,32 +155,32 @@ impl PushReply {
     pub(crate) fn new(
         _turn: Arc<OwnedSemaphorePermit>,
     ) -> (Self, oneshot::Receiver<Result<(), Refusal>>) {
-        let (answer, answered) = oneshot::channel();
-        (Self { answer, _turn }, answered)
+        let (reply, response) = oneshot::channel();
+        (Self { reply, _turn }, response)
     }
 
     pub(crate) fn send(self, result: Result<(), Refusal>) {
-        let _ = self.answer.send(result);
+        let _ = self.reply.send(result);
     }
 }
 
-/// What a shard leaves to those that replace it, besides its log.
+/// What a shard leaves to those that replace it, besides its WAL.
 #[derive(Debug)]
-pub struct Retired {
+pub struct RetiredShard {
     pub(crate) scrapes: RetiredScrapes,
     pub(crate) delivery: RetiredDelivery,
-    pub(crate) log: LogStats,
+    pub(crate) wal: LogStats,
 }
 
 impl Message {
     /// Like `Metadata`, but answered between scrapes, so later messages may take effect first.
-    pub fn metadata_in_slices(answer: oneshot::Sender<Vec<TargetMetadata>>) -> Self {
-        Self::Inspect(Task::metadata(answer))
+    pub fn metadata_in_slices(reply: oneshot::Sender<Vec<TargetMetadata>>) -> Self {
+        Self::Inspect(InspectionTask::metadata(reply))
     }
 
     /// The same for `StatusesOf`.
-    pub fn statuses_in_slices(keys: Vec<u64>, answer: oneshot::Sender<Vec<TargetStatus>>) -> Self {
-        Self::Inspect(Task::statuses_of(keys, answer))
+    pub fn statuses_in_slices(keys: Vec<u64>, reply: oneshot::Sender<Vec<TargetStatus>>) -> Self {
+        Self::Inspect(InspectionTask::statuses_of(keys, reply))
     }
 
     /// Whether it counts towards the few that a shard takes between two looks at its scrapes. The
@@ -188,7 +188,7 @@ impl Message {
     pub(crate) fn is_paced(&self) -> bool {
         !matches!(
             self,
-            Self::Question(..)
+            Self::Limited(..)
                 | Self::Push(..)
                 | Self::Aggregation(_)
                 | Self::SeriesLimits(_)
@@ -197,50 +197,51 @@ impl Message {
     }
 }
 
-/// Sends the questions that keep coming while a shard is stuck. They wait for one of a few places,
+/// Sends the requests that keep coming while a shard is stuck. They wait for one of a few places,
 /// so they never fill the mailbox, which would hold up the control loop.
 #[derive(Debug, Clone)]
-pub struct Questions {
+pub struct InspectSender {
     mailbox: mpsc::WeakSender<Message>,
-    places: Arc<Semaphore>,
+    permits: Arc<Semaphore>,
 }
 
-impl Questions {
+impl InspectSender {
     pub(crate) fn new(mailbox: &Mailbox) -> Self {
         Self {
             mailbox: mailbox.downgrade(),
-            places: Arc::new(Semaphore::new(QUESTIONS_MAX)),
+            permits: Arc::new(Semaphore::new(INSPECTIONS_MAX)),
         }
     }
 
     /// Asks in the background, so later messages may arrive first. Dropping the result withdraws a
-    /// question that has no place yet.
+    /// request that has no place yet.
     pub fn ask<T: Send + 'static>(
         &self,
-        question: fn(oneshot::Sender<T>) -> Message,
+        request: fn(oneshot::Sender<T>) -> Message,
     ) -> oneshot::Receiver<T> {
-        let (this, (mut answer, answered)) = (self.clone(), oneshot::channel());
+        let this = self.clone();
+        let (mut reply, response) = oneshot::channel();
         task::spawn(async move {
             tokio::select! {
                 place = this.reserve() => if let Some(send) = place {
-                    send(question(answer));
+                    send(request(reply));
                 },
-                () = answer.closed() => {}
+                () = reply.closed() => {}
             }
         });
-        answered
+        response
     }
 
     /// Waits for a place. Returns `None` if the shard has ended.
     async fn reserve(&self) -> Option<impl FnOnce(Message) + use<>> {
-        let place = self.places.clone().acquire_owned().await.ok()?;
+        let place = self.permits.clone().acquire_owned().await.ok()?;
         let permit = self.mailbox.upgrade()?.reserve_owned().await.ok()?;
-        Some(|message| drop(permit.send(Message::Question(Box::new(message), place))))
+        Some(|message| drop(permit.send(Message::Limited(Box::new(message), place))))
     }
 }
 
-impl questions::Recipient for Questions {
-    fn send(&self, task: Task) -> BoxFuture<'_, ()> {
+impl requests::Recipient for InspectSender {
+    fn send(&self, task: InspectionTask) -> BoxFuture<'_, ()> {
         Box::pin(async {
             if let Some(send) = self.reserve().await {
                 send(Message::Inspect(task));
@@ -249,7 +250,7 @@ impl questions::Recipient for Questions {
     }
 }
 
-impl aggregating::Recipient for mpsc::WeakSender<Message> {
+impl aggregating::ShardMailbox for mpsc::WeakSender<Message> {
     fn send(&self, message: aggregating::Message) -> BoxFuture<'_, ()> {
         Box::pin(async {
             if let Some(mailbox) = self.upgrade() {
@@ -267,13 +268,13 @@ impl aggregating::Recipient for mpsc::WeakSender<Message> {
 
 /// The shard's end of its mailbox.
 pub(crate) trait Inbox: Send {
-    fn take(&mut self) -> Option<Message>;
+    fn try_take(&mut self) -> Option<Message>;
     /// Like `take`, but without a message the arrival of one wakes `context`.
     fn poll(&mut self, context: &mut Context<'_>) -> Option<Message>;
 }
 
 impl Inbox for mpsc::Receiver<Message> {
-    fn take(&mut self) -> Option<Message> {
+    fn try_take(&mut self) -> Option<Message> {
         self.try_recv().ok()
     }
 
@@ -291,35 +292,35 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn questions_leave_room_in_the_mailbox_and_none_is_lost() {
-        let (mailbox, mut inbox) = mpsc::channel(QUESTIONS_MAX + 1);
-        let questions = Questions::new(&mailbox);
-        let ask = |_| questions.ask(Message::Remaining);
-        let asked = Vec::from_iter((0..3 * QUESTIONS_MAX).map(ask));
+    async fn requests_leave_room_in_the_mailbox_and_none_is_lost() {
+        let (mailbox, mut inbox) = mpsc::channel(INSPECTIONS_MAX + 1);
+        let requests = InspectSender::new(&mailbox);
+        let ask = |_| requests.ask(Message::Remaining);
+        let asked = Vec::from_iter((0..3 * INSPECTIONS_MAX).map(ask));
         for _ in &asked {
             tokio::task::yield_now().await;
         }
         assert_eq!(mailbox.capacity(), 1);
         for _ in &asked {
-            let Some(Message::Question(question, _place)) = inbox.recv().await else {
+            let Some(Message::Limited(request, _place)) = inbox.recv().await else {
                 panic!("a question is missing");
             };
-            if let Message::Remaining(answer) = *question {
-                answer.send(7).unwrap();
+            if let Message::Remaining(reply) = *request {
+                reply.send(7).unwrap();
             }
         }
-        for answered in asked {
-            assert_eq!(answered.await, Ok(7));
+        for response in asked {
+            assert_eq!(response.await, Ok(7));
         }
     }
 
     #[tokio::test]
-    async fn questions_do_not_keep_the_mailbox_open_and_then_fail() {
+    async fn requests_do_not_keep_the_mailbox_open_and_then_fail() {
         let (mailbox, mut inbox) = mpsc::channel(1);
-        let questions = Questions::new(&mailbox);
+        let requests = InspectSender::new(&mailbox);
         drop(mailbox);
         let message = inbox.poll(&mut Context::from_waker(std::task::Waker::noop()));
         assert!(matches!(message, Some(Message::Stop { deadline_ms: 0 })));
-        assert!(questions.ask(Message::Remaining).await.is_err());
+        assert!(requests.ask(Message::Remaining).await.is_err());
     }
 }

@@ -1,8 +1,8 @@
 //! Runs a shard, one core's share of the targets: schedules and fetches their scrapes, logs the
-//! samples and turns the log into remote write requests.
+//! samples and turns the WAL into remote write requests.
 //!
-//! A sample goes through the rooms `targets`, `scraping`, `log` and `delivery`, which `shard`
-//! connects. `engine/README.md` has a table of all rooms.
+//! A sample goes through the modules `targets`, `scraping`, `log` and `delivery`, which `shard`
+//! connects. `engine/README.md` has a table of all modules.
 
 mod cgroup;
 mod compat;
@@ -20,9 +20,9 @@ mod shared;
 mod targets;
 mod thread;
 
-pub use compat::{ShardThread, access, mailbox};
+pub use compat::{ShardThread, access, figures, mailbox};
 pub use interface::options::{OldShardLog, ShardOptions};
-pub use interface::{figures, intervals, latency, status};
+pub use interface::{intervals, latency, status};
 pub use ringscrape_runtime::clock;
 pub use scraping::failure_log;
 pub use targets::schedule;
@@ -31,16 +31,18 @@ pub use targets::schedule;
 #[doc(hidden)]
 pub mod internal {
     pub use crate::cgroup::Cgroups;
-    pub use crate::delivery::{Commons, Delivery, Job, JobDone, Orphans, aggregating, routing};
+    pub use crate::delivery::{
+        Delivery, OldWalJob, OldWalJobResult, Orphans, SharedDelivery, aggregating, routing,
+    };
     pub use crate::executor::probe::uring_refused_for;
     pub use crate::inbox::*;
-    pub use crate::inspection::{questions, trial_scrape};
+    pub use crate::inspection::{requests, trial_scrape};
     pub use crate::interface::*;
-    pub use crate::log::folder::{Folder, copy_back, is_at};
+    pub use crate::log::folder::{StorageFolder, is_same_file, restore_from_handle};
     pub use crate::log::newer::{NEWER_FOLDER, keep_newer};
     pub use crate::memory::budget::{Budget, Limit, REMEDY, Source};
     pub use crate::memory::heap::quick_heap_bytes;
-    pub use crate::receiver::{PushCache, PushReceiver};
+    pub use crate::receiver::{PushReceiver, PushStats};
     pub use crate::scraping::access::AccessLoader;
     pub use crate::scraping::series_limits;
     pub use crate::shared::Shared;

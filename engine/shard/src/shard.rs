@@ -1,30 +1,30 @@
-//! Runs a shard's loop, which connects its rooms.
+//! Runs a shard's loop, which connects its modules.
 //!
 //! Each shard has its own thread and executor. The event loop in this file does everything except
-//! waiting for the disk and for receivers, which is left to the tasks that write the log (`Driver`)
+//! waiting for the disk and for receivers, which is left to the tasks that write the WAL (`Driver`)
 //! and post the requests.
 //!
 //! Waking the thread up is most of a scrape's cost, so the loop avoids it. When scrapes come due
-//! every few milliseconds, the loop reads responses, sends requests and writes the log only when it
+//! every few milliseconds, the loop reads responses, sends requests and writes the WAL only when it
 //! wakes up for a scrape anyway. Scrape durations stay exact, because the kernel timestamps the
 //! received bytes.
 
 use crate::clock;
-use crate::delivery::aggregating::Aggregating;
-use crate::delivery::{Delivery, JobDone, routing};
+use crate::delivery::aggregating::AggregatorLink;
+use crate::delivery::{Delivery, OldWalJobResult, routing};
 use crate::executor::{self, Sleeper};
-use crate::inbox::{Inbox, Message, PushReply, Retired};
-use crate::inspection::{Inspection, View};
-use crate::interface::figures::ShardFigures;
+use crate::inbox::{Inbox, Message, PushReply, RetiredShard};
+use crate::inspection::{Inspection, ShardView};
 use crate::interface::options::ShardOptions;
+use crate::interface::stats::ShardStats;
 use crate::interface::{FromShard, MAILBOX_MESSAGES_MAX, ShardIndex, sending_now};
-use crate::log::live::{LogTasks, RECOVERY_POLL_MS};
-use crate::log::reads::Reads;
+use crate::log::live::{RECOVERY_POLL_MS, WalTasks};
+use crate::log::reads::NonBlockingReads;
 use crate::log::{SyncPolicy, shard_dir};
 use crate::memory::budget::Budget;
 use crate::memory::heap;
-use crate::scraping::open_files::OpenFiles;
-use crate::scraping::ticks::{TICK_MS, Ticks};
+use crate::scraping::open_files::ConnectionShare;
+use crate::scraping::ticks::{PollPacer, TICK_MS};
 use crate::scraping::{self, Fetcher, Scrapes};
 use crate::shared::Shared;
 use crate::targets::totals::Totals;
@@ -43,9 +43,10 @@ use std::task::{Context, Poll};
 use std::time::{Duration, Instant};
 use tokio::sync::{mpsc, oneshot};
 
-/// The most paced messages handled in one iteration of the loop.
+/// The most messages handled in one iteration of the loop, counting only those for which
+/// `Message::is_paced` is true.
 const MESSAGES_PER_TURN_MAX: usize = 4;
-/// How long shutdown waits for the background read of the targets' last scrapes from the log of
+/// How long shutdown waits for the background read of the targets' last scrapes from the WAL of
 /// previous runs. Without the wait, the reading thread would log an error because nobody takes its
 /// result.
 const RESTORE_END_MS_MAX: u64 = 1_000;
@@ -56,36 +57,36 @@ const SWEEP_MS: u64 = 10_000;
 /// milliseconds.
 const FREED_BYTES_MIN: usize = 1 << 20;
 
-/// The rooms of one shard, and the state of its loop.
+/// The components of one shard, and the state of its loop.
 pub(crate) struct Shard {
     index: ShardIndex,
     shard_count: usize,
-    /// The CPU time of all shards, and that of this thread when it was last looked at.
+    /// The CPU time of all shards, and this thread's CPU time when it was last read.
     cpu_us: (Arc<AtomicU64>, u64),
     budget: Arc<Budget>,
     inbox: Box<dyn Inbox>,
     /// A message received just before sleeping, to be handled in the next iteration.
-    message: Option<Message>,
+    next_message: Option<Message>,
     reports: mpsc::Sender<(ShardIndex, FromShard)>,
     fetcher: Fetcher,
-    open_files: OpenFiles,
-    ticks: Ticks,
+    connection_share: ConnectionShare,
+    poll_pacer: PollPacer,
     scrapes: Scrapes,
     pushes: Appender<PushReply>,
     adopted_bytes: Arc<AtomicU64>,
-    log: Rc<RefCell<ShardLog>>,
-    log_tasks: LogTasks,
-    reads: Reads,
-    aggregating: Aggregating,
+    wal: Rc<RefCell<ShardLog>>,
+    wal_tasks: WalTasks,
+    reads: NonBlockingReads,
+    aggregating: AggregatorLink,
     delivery: Delivery,
     /// The results of the delivery's jobs, which run on the blocking thread.
-    jobs_done: Rc<RefCell<Vec<JobDone>>>,
+    jobs_done: Rc<RefCell<Vec<OldWalJobResult>>>,
     inspection: Inspection,
     totals: Totals,
     sleeper: Sleeper,
     /// Receives the shard's final counters and gauges when it stops.
-    last_figures: Option<oneshot::Sender<(ShardFigures, Vec<routing::Figures>)>>,
-    retiring: Option<oneshot::Sender<Retired>>,
+    last_stats: Option<oneshot::Sender<(ShardStats, Vec<routing::RoutedQueueStats>)>>,
+    retire_reply: Option<oneshot::Sender<RetiredShard>>,
     stop_deadline_ms: Option<i64>,
     sweep_at_ms: u64,
     /// Bytes freed since memory was last returned to the operating system.
@@ -97,7 +98,7 @@ pub(crate) struct Shard {
 }
 
 impl Shard {
-    /// Opens the shard's log and prepares to receive messages.
+    /// Opens the shard's WAL and prepares to receive messages.
     pub(crate) fn open(
         options: ShardOptions,
         shared: Shared,
@@ -106,13 +107,16 @@ impl Shard {
     ) -> Result<Self, String> {
         let shard_count = options.shard_count.max(1);
         let fetcher = Fetcher::with_driver(scraping::sockets(options.io)?, Default::default());
-        let all_targets = routing::shared(&shared.target_counts, options.storage_path.clone());
+        let all_targets =
+            routing::get_or_create(&shared.target_counts, options.storage_path.clone());
         let connections_max = options.connections_max.saturating_mul(shard_count);
         let sleeper = Sleeper::new().map_err(|error| format!("cannot create a timer: {error}"))?;
         let dir = shard_dir(&options.storage_path, options.shard);
         let memory_bytes = shared.budget.limit().bytes / shard_count as u64;
-        let disk_bytes = (options.retention_bytes_max).saturating_mul(shard_count as u64);
-        let log_options = LogOptions {
+        let disk_bytes = options
+            .retention_bytes_max
+            .saturating_mul(shard_count as u64);
+        let wal_options = LogOptions {
             retention_bytes_max: Some(disk_bytes).filter(|max| *max > 0),
             retention_age_ms_max: i64::try_from(options.retention_age_ms_max)
                 .ok()
@@ -121,12 +125,13 @@ impl Shard {
             tail_bytes_max: (memory_bytes / 8).min(LogOptions::default().tail_bytes_max),
             ..LogOptions::default()
         };
-        let (log, log_tasks) = LogTasks::open(dir, options.sync, log_options)?;
-        let usage = routing::shared(&shared.usages, options.storage_path.clone());
-        log.borrow_mut()
+        let (wal, wal_tasks) = WalTasks::open(dir, options.sync, wal_options)?;
+        let usage = routing::get_or_create(&shared.wal_usages, options.storage_path.clone());
+        wal.borrow_mut()
             .share_limits(Quota::new(usage, shard_count as u64));
-        let (index, run_start) = (options.shard, log.borrow().end());
-        let reads = Reads::default();
+        let index = options.shard;
+        let run_start = wal.borrow().end();
+        let reads = NonBlockingReads::default();
         let delivery = Delivery::new(
             &options,
             Arc::new(FsStorage),
@@ -140,12 +145,12 @@ impl Shard {
             shard_count,
             cpu_us: (shared.cpu_us, 0),
             budget: shared.budget.clone(),
-            aggregating: Aggregating::new(&delivery),
+            aggregating: AggregatorLink::new(&delivery),
             delivery,
             jobs_done: Rc::default(),
             scrapes: Scrapes::new(
                 index,
-                log.clone(),
+                wal.clone(),
                 reports.clone(),
                 options.standstill_ms,
                 shared.budget,
@@ -154,19 +159,19 @@ impl Shard {
             pushes: Appender::new(options.sync == SyncPolicy::Always),
             adopted_bytes: shared.adopted_bytes,
             inbox,
-            message: None,
+            next_message: None,
             reports,
             fetcher,
-            open_files: OpenFiles::new(connections_max, all_targets),
-            ticks: Ticks::default(),
-            log,
-            log_tasks,
+            connection_share: ConnectionShare::new(connections_max, all_targets),
+            poll_pacer: PollPacer::default(),
+            wal,
+            wal_tasks,
             reads,
             inspection: Inspection::default(),
             totals: Totals::default(),
             sleeper,
-            last_figures: None,
-            retiring: None,
+            last_stats: None,
+            retire_reply: None,
             stop_deadline_ms: None,
             sweep_at_ms: 0,
             bytes_freed: 0,
@@ -175,36 +180,41 @@ impl Shard {
         })
     }
 
-    /// Runs until `Message::Stop` or aggregation fails, then syncs the log and saves the cursors.
+    /// Runs until `Message::Stop` or aggregation fails, then syncs the WAL and saves the cursors.
     pub(crate) async fn run(mut self) -> Result<(), String> {
         let mut ready = false;
-        // Inheriting many targets takes a while, which must not count against their timeouts.
-        self.take_messages();
+        // Handle the first messages before reading the clock: inheriting many targets takes a
+        // while, which must not count against their timeouts.
+        self.handle_messages();
         loop {
             let now = scraping::now();
-            let (in_flight, activity) = (self.fetcher.in_flight(), self.fetcher.activity());
+            let in_flight = self.fetcher.in_flight();
+            let activity = self.fetcher.activity();
             if !ready {
-                // Do not wait for room in the channel: the control loop may be waiting for this
+                // Do not wait for space in the channel: the control loop may be waiting for this
                 // shard.
                 let message = (self.index, FromShard::Ready);
                 ready = self.reports.try_send(message).is_ok();
             }
             self.turn_began_ms = now.monotonic_ns / 1_000_000;
             self.scrapes.follow_clock(now);
-            self.take_messages();
+            self.handle_messages();
             if self.stop_deadline_ms.is_none() && self.aggregating.check().is_err() {
                 let deadline_ms = clock::now_ms();
-                self.take(Message::Stop { deadline_ms });
+                self.handle_message(Message::Stop { deadline_ms });
             }
             // Check for a stall only after handling the messages: a queued `Resume` was sent before
             // the stall, and must not end the pause that the stall causes.
-            (self.scrapes).note_lateness(self.turn_began_ms.saturating_sub(self.turn_at_ms));
+            self.scrapes
+                .pause_if_stalled(self.turn_began_ms.saturating_sub(self.turn_at_ms));
             if self.delivery.has_queued_endpoints() {
                 self.delivery
-                    .apply_endpoints(&mut self.log.borrow_mut(), sending_now());
+                    .apply_endpoints(&mut self.wal.borrow_mut(), sending_now());
             }
             if self.stop_deadline_ms.is_none() {
-                let share = self.open_files.share_for(self.scrapes.targets().len());
+                let share = self
+                    .connection_share
+                    .share_for(self.scrapes.targets().len());
                 self.fetcher.set_connections_max(share);
                 self.scrapes.advance(&mut self.fetcher, now);
             }
@@ -213,62 +223,66 @@ impl Shard {
                 .poll(now, &mut self.scrapes)
                 .map_err(|error| format!("waiting for sockets failed: {error}"))?;
             self.scrapes.after_poll(&mut self.fetcher);
-            self.ticks.note(&self.fetcher, in_flight, activity);
-            self.keep_budget();
+            self.poll_pacer
+                .record_activity(&self.fetcher, in_flight, activity);
+            self.enforce_memory_budget();
             more |= self.scrapes.hand_over_some();
             more |= self.pushes.has_queued() && self.append_pushes();
             let feed_at_ms =
-                (self.aggregating).advance(&self.scrapes, &self.delivery, &self.log.borrow());
+                self.aggregating
+                    .advance(&self.scrapes, &self.delivery, &self.wal.borrow());
             let send_at_ms = self.deliver().min(feed_at_ms);
             let now_ms = clock::monotonic_ms();
             if now_ms >= self.sweep_at_ms {
                 self.sweep(now_ms);
             }
-            self.scrapes.take_restored(&self.log_tasks, now_ms);
-            more |= self.inspection.work(self.turn_began_ms, || View {
+            self.scrapes.take_restored(&self.wal_tasks, now_ms);
+            more |= self.inspection.work(self.turn_began_ms, || ShardView {
                 scrapes: self.scrapes.view(),
-                log: &self.log,
+                wal: &self.wal,
                 aggregating: &self.aggregating,
                 delivery: &self.delivery,
             });
             if let Some(deadline_ms) = self.stop_deadline_ms
-                && !self.aggregating.is_ending()
+                && !self.aggregating.awaits_last_results()
                 && (self.delivery.may_stop(sending_now()) || clock::now_ms() >= deadline_ms)
             {
                 break;
             }
             self.wait(more, send_at_ms).await?;
         }
-        if let Some(answer) = self.last_figures.take() {
-            self.take(Message::Metrics(answer));
+        if let Some(reply) = self.last_stats.take() {
+            self.handle_message(Message::Metrics(reply));
         }
-        self.log_tasks.driver().stop();
-        while self.log_tasks.is_writing() || self.delivery.is_working() || self.reads.is_busy() {
+        self.wal_tasks.driver().stop();
+        while self.wal_tasks.is_writing() || self.delivery.is_working() || self.reads.is_busy() {
             executor::run_tasks().await;
             self.finish_jobs();
             self.sleep(Duration::from_millis(1)).await?;
         }
-        self.pushes.settle(&self.log.borrow(), PushReply::send);
+        self.pushes
+            .respond_to_written(&self.wal.borrow(), PushReply::send);
         // Wait for the background read of the targets' last scrapes to end. Usually it only has to
         // finish its current batch.
         let deadline_ms = clock::monotonic_ms() + RESTORE_END_MS_MAX;
-        while self.log_tasks.is_restoring() && clock::monotonic_ms() < deadline_ms {
+        while self.wal_tasks.is_restoring() && clock::monotonic_ms() < deadline_ms {
             executor::run_tasks().await;
             self.sleep(Duration::from_millis(1)).await?;
         }
         self.delivery.finish(sending_now());
-        if let Some(answer) = self.retiring.take() {
-            let mut log = self.log.borrow_mut();
-            // The next shards count its segments, perhaps before it is dropped.
-            log.share_limits(Quota::default());
-            let _ = answer.send(Retired {
+        if let Some(reply) = self.retire_reply.take() {
+            let mut wal = self.wal.borrow_mut();
+            // Take this WAL out of the shared size limit now, because the replacing shards may
+            // count its segments before it is dropped.
+            wal.share_limits(Quota::default());
+            let _ = reply.send(RetiredShard {
                 scrapes: self.scrapes.retire(),
-                delivery: self.delivery.retire(&log, sending_now()),
-                log: log.stats(),
+                delivery: self.delivery.retire(&wal, sending_now()),
+                wal: wal.stats(),
             });
             return self.aggregating.check();
         }
-        for (endpoint, samples) in self.delivery.orphans(&self.log.borrow()) {
+        for (endpoint, samples) in self.delivery.orphans(&self.wal.borrow()) {
             tracing::warn!(
                 endpoint,
                 samples,
@@ -279,19 +293,20 @@ impl Shard {
         self.aggregating.check()
     }
 
-    /// Returns whether more records are queued.
+    /// Appends queued pushes to the WAL. Returns whether more records are queued.
     fn append_pushes(&mut self) -> bool {
         let backlogs = Backlogs {
             adopted_bytes: self.adopted_bytes.load(Relaxed),
-            start_of: &|endpoint, target| self.delivery.backlog_from(endpoint, target),
+            backlog_start: &|endpoint, target| self.delivery.backlog_from(endpoint, target),
         };
-        let mut log = self.log.borrow_mut();
+        let mut wal = self.wal.borrow_mut();
         self.pushes
-            .advance(&mut log, &backlogs, clock::now_ms(), PushReply::send);
-        drop(log);
-        // A sender has only one request in flight for each of its queues.
+            .advance(&mut wal, &backlogs, clock::now_ms(), PushReply::send);
+        drop(wal);
+        // Write at once: a pushing client has only one request in flight for each of its queues, so
+        // any delay limits its throughput.
         if self.pushes.is_waiting() {
-            self.log_tasks.driver().write_now();
+            self.wal_tasks.driver().write_now();
         }
         self.pushes.has_queued()
     }
@@ -305,14 +320,14 @@ impl Shard {
             true => 0,
             false => self.next_record_ms(),
         };
-        let log = &mut self.log.borrow_mut();
-        // While the log cannot be written, a crash would lose all that is unsent.
-        if self.scrapes.handovers().take_needs_flush() || log.suspended() {
-            self.delivery.hurry(now);
+        let wal = &mut self.wal.borrow_mut();
+        // While the WAL cannot be written, a crash would lose all that is unsent.
+        if self.scrapes.handovers().take_needs_flush() || wal.suspended() {
+            self.delivery.send_sooner(now);
         }
-        let send_at_ms = self.delivery.poll(log, next_record_ms, now);
-        self.reads.start();
-        while let Some(job) = self.delivery.take_job(log, now) {
+        let send_at_ms = self.delivery.poll(wal, next_record_ms, now);
+        self.reads.start_fetches();
+        while let Some(job) = self.delivery.take_job(wal, now) {
             let jobs_done = self.jobs_done.clone();
             let running = executor::spawn(async move {
                 let done = executor::blocking(move || job.run()).await;
@@ -325,18 +340,19 @@ impl Shard {
 
     fn finish_jobs(&mut self) {
         for done in self.jobs_done.take() {
-            (self.delivery).finish_job(done, &mut self.log.borrow_mut(), sending_now());
+            self.delivery
+                .finish_job(done, &mut self.wal.borrow_mut(), sending_now());
         }
     }
 
-    fn take_messages(&mut self) {
+    fn handle_messages(&mut self) {
         let mut counted = 0;
         for _ in 0..MAILBOX_MESSAGES_MAX {
-            let Some(message) = self.message.take().or_else(|| self.inbox.take()) else {
+            let Some(message) = self.next_message.take().or_else(|| self.inbox.try_take()) else {
                 return;
             };
             counted += usize::from(message.is_paced());
-            self.take(message);
+            self.handle_message(message);
             if counted == MESSAGES_PER_TURN_MAX {
                 return;
             }
@@ -344,7 +360,7 @@ impl Shard {
     }
 
     /// Errors from sending replies are ignored: the requester may have stopped waiting.
-    fn take(&mut self, message: Message) {
+    fn handle_message(&mut self, message: Message) {
         match message {
             Message::Add(assignments) => self.scrapes.add(assignments),
             Message::Remove(keys) => {
@@ -354,35 +370,41 @@ impl Shard {
             }
             Message::KeepSeries(keys) => self.scrapes.keep_series(&keys),
             Message::TakeOver(scrapes) => self.scrapes.receive_handovers(scrapes),
-            Message::OldLogScrapes(scrapes) => self.log_tasks.add_restored(scrapes),
+            Message::OldWalScrapes(scrapes) => self.wal_tasks.add_restored(scrapes),
             Message::HoldBack {
                 handover,
                 targets,
                 from,
                 at,
             } => {
-                let log = self.log.borrow();
+                let wal = self.wal.borrow();
                 let _ = at.send(
                     self.delivery
-                        .hold_back(handover, &targets, from.as_deref(), &log),
+                        .hold_back(handover, &targets, from.as_deref(), &wal),
                 );
             }
-            Message::Release { handover, lacking } => {
-                self.delivery.release(handover, &lacking, sending_now())
+            Message::Release {
+                handover,
+                unacknowledged,
+            } => self
+                .delivery
+                .release(handover, &unacknowledged, sending_now()),
+            Message::WalEnd(reply) => {
+                let _ = reply.send(self.delivery.wal_end(&self.wal.borrow(), sending_now()));
             }
-            Message::LogEnd(answer) => {
-                let _ = answer.send(self.delivery.log_end(&self.log.borrow(), sending_now()));
-            }
-            Message::Behind(before_ms, answer) => {
-                if let Some(behind) = self.delivery.behind(before_ms) {
-                    let _ = answer.send((behind, self.delivery.awaits_first_success()));
+            Message::Behind(before_ms, reply) => {
+                if let Some(behind) = self.delivery.lagging_endpoints(before_ms) {
+                    let _ = reply.send((behind, self.delivery.awaits_first_success()));
                 }
             }
-            Message::Lacking(marks, answer) => {
-                let (log, now) = (self.log.borrow(), sending_now());
+            Message::Unacknowledged(marks, reply) => {
+                let wal = self.wal.borrow();
+                let now = sending_now();
                 let is_here = |key| self.scrapes.targets().is_scraped_here(key, now.unix_ms);
-                if let Some(lacking) = self.delivery.lacking(&marks, &log, &is_here, now) {
-                    let _ = answer.send(lacking);
+                if let Some(unacknowledged) =
+                    self.delivery.unacknowledged(&marks, &wal, &is_here, now)
+                {
+                    let _ = reply.send(unacknowledged);
                 }
             }
             Message::Pause => self.scrapes.pause(),
@@ -392,56 +414,58 @@ impl Shard {
                     task::spawn(poster.run());
                 }
                 let endpoints = links.iter().map(|link| link.endpoint.clone());
-                self.log_tasks.driver().set_endpoints(endpoints.collect());
+                self.wal_tasks.driver().set_endpoints(endpoints.collect());
                 self.delivery.queue_endpoints(links);
-                // Later questions are about the new endpoints.
-                (self.delivery).apply_endpoints(&mut self.log.borrow_mut(), sending_now());
+                // Apply the endpoints at once, so that later messages see them.
+                self.delivery
+                    .apply_endpoints(&mut self.wal.borrow_mut(), sending_now());
             }
-            Message::Access(answer) => self.scrapes.take_access(answer, self.turn_began_ms),
-            Message::Figures(answer) => drop(answer.send(self.figures())),
-            Message::Statuses(answer) => drop(answer.send(self.scrapes.targets().statuses())),
-            Message::StatusesOf(keys, answer) => {
-                drop(answer.send(self.scrapes.targets().statuses_of(&keys)))
+            Message::Access(response) => self.scrapes.take_access(response, self.turn_began_ms),
+            Message::Stats(reply) => drop(reply.send(self.stats())),
+            Message::Statuses(reply) => drop(reply.send(self.scrapes.targets().statuses())),
+            Message::StatusesOf(keys, reply) => {
+                drop(reply.send(self.scrapes.targets().statuses_of(&keys)))
             }
-            Message::Metadata(answer) => drop(answer.send(self.scrapes.targets().metadata())),
-            Message::Costs(placement_keys, answer) => {
-                drop(answer.send(self.scrapes.costs(&placement_keys)))
+            Message::Metadata(reply) => drop(reply.send(self.scrapes.targets().metadata())),
+            Message::Costs(placement_keys, reply) => {
+                drop(reply.send(self.scrapes.costs(&placement_keys)))
             }
-            Message::Remaining(answer) => drop(answer.send(self.scrapes.remaining())),
+            Message::Remaining(reply) => drop(reply.send(self.scrapes.remaining())),
             Message::EndSeries(scrapes) => {
                 for last in &scrapes {
                     self.scrapes.end_unclaimed(last);
                 }
             }
-            Message::NotHandedOver(scrapes) => {
-                (scrapes.iter()).for_each(|last| self.scrapes.fail_handover(last))
-            }
+            Message::NotHandedOver(scrapes) => scrapes
+                .iter()
+                .for_each(|last| self.scrapes.fail_handover(last)),
             Message::PassedOn(keys, at_ms) => self.scrapes.pass_on(&keys, at_ms),
-            Message::ShareTimestamps(shares) => self.log.borrow_mut().share_timestamps(shares),
-            Message::RetentionBytes(max) => self.log.borrow_mut().set_retention_bytes(max),
+            Message::ShareTimestamps(shares) => self.wal.borrow_mut().share_timestamps(shares),
+            Message::RetentionBytes(max) => self.wal.borrow_mut().set_retention_bytes(max),
             Message::KeepRefused => self.delivery.keep_refused(),
-            Message::Condition(answer) => drop(answer.send(self.scrapes.condition())),
-            Message::SharedHealth(answer) => {
-                drop(answer.send(self.scrapes.targets().shared_health()))
+            Message::Condition(reply) => drop(reply.send(self.scrapes.condition())),
+            Message::SharedHealth(reply) => {
+                drop(reply.send(self.scrapes.targets().shared_health()))
             }
-            Message::Metrics(answer) => {
-                drop(answer.send((self.figures(), self.delivery.routing_figures(sending_now()))))
+            Message::Metrics(reply) => {
+                drop(reply.send((self.stats(), self.delivery.routing_stats(sending_now()))))
             }
             Message::Inspect(task) => self.inspection.add(task),
             Message::SeriesLimits(message) => self.scrapes.handle_limits(message),
             Message::Aggregation(message) => {
-                let log = &mut self.log.borrow_mut();
-                (self.aggregating).handle(message, self.scrapes.intake_mut(), log);
+                let wal = &mut self.wal.borrow_mut();
+                self.aggregating
+                    .handle(message, self.scrapes.intake_mut(), wal);
             }
-            Message::WatchLog(folder) => self.log_tasks.driver().watch(folder),
+            Message::WatchWal(folder) => self.wal_tasks.driver().watch(folder),
             Message::WatchClock(reports, since) => self.scrapes.watch_clock(reports, since),
-            Message::LastFigures(answer) => self.last_figures = Some(answer),
-            Message::Question(message, _place) => self.take(*message),
+            Message::LastStats(reply) => self.last_stats = Some(reply),
+            Message::Limited(message, _permit) => self.handle_message(*message),
             Message::Push(part, reply) => self.pushes.add(*part, reply),
-            Message::CanRetire(is_urgent, answer) => drop(answer.send(self.can_retire(is_urgent))),
-            Message::Retire(answer) => self.retiring = Some(answer),
+            Message::CanRetire(is_urgent, reply) => drop(reply.send(self.can_retire(is_urgent))),
+            Message::Retire(reply) => self.retire_reply = Some(reply),
             Message::Inherit(all, settings) => {
-                self.take(Message::Aggregation(settings));
+                self.handle_message(Message::Aggregation(settings));
                 self.inherit(&all);
             }
             Message::Stop { deadline_ms } => {
@@ -456,25 +480,27 @@ impl Shard {
     }
 
     fn can_retire(&self, is_urgent: bool) -> bool {
-        let log = self.log.borrow();
-        let is_written = !log.suspended() && !log.is_stalled() && !self.log_tasks.is_restoring();
-        // New logs wait for all of this one, so a fence would then hold back every target.
+        let wal = self.wal.borrow();
+        let is_written = !wal.suspended() && !wal.is_stalled() && !self.wal_tasks.is_restoring();
+        // The new shards' WALs wait until all of this WAL is sent, so a fence would then hold back
+        // every target.
         is_written && self.scrapes.remaining() == 0 && (is_urgent || !self.delivery.has_fences())
     }
 
-    fn inherit(&mut self, all: &[Retired]) {
+    fn inherit(&mut self, all: &[RetiredShard]) {
         if let Some(own) = all.get(self.index) {
-            self.log.borrow_mut().continue_stats(own.log);
+            self.wal.borrow_mut().continue_stats(own.wal);
         }
         let deliveries = Vec::from_iter(all.iter().map(|old| &old.delivery));
-        self.delivery.inherit(&deliveries, &self.log.borrow());
+        self.delivery.inherit(&deliveries, &self.wal.borrow());
         let is_own = |key| shard_of(key, self.shard_count) == self.index;
         for (index, old) in all.iter().enumerate() {
             self.scrapes.inherit(index, &old.scrapes, &is_own);
         }
     }
 
-    /// Counts this thread's work, unless it only sends a log, which more shards would not speed up.
+    /// Adds this thread's CPU time to the total, unless the shard only sends a WAL, which more
+    /// shards would not speed up.
     fn count_cpu(&mut self) {
         let (all_us, own_us) = &mut self.cpu_us;
         let before_us = std::mem::replace(own_us, clock::thread_cpu_us());
@@ -483,23 +509,30 @@ impl Shard {
         }
     }
 
-    fn figures(&mut self) -> ShardFigures {
-        let mut figures = self.scrapes.figures(&self.fetcher);
-        (figures.memory).insert("wal_reads", self.reads.memory_bytes() as u64);
+    fn stats(&mut self) -> ShardStats {
+        let mut stats = self.scrapes.stats(&self.fetcher);
+        stats
+            .memory
+            .insert("wal_reads", self.reads.memory_bytes() as u64);
         self.delivery
-            .add_figures(&mut figures, &self.log.borrow(), clock::now_ms());
-        (self.totals).add_to(&mut figures, self.scrapes.targets(), clock::monotonic_ms());
-        figures
+            .add_stats(&mut stats, &self.wal.borrow(), clock::now_ms());
+        self.totals
+            .add_to(&mut stats, self.scrapes.targets(), clock::monotonic_ms());
+        stats
     }
 
-    /// Does what the budget asks of this shard. Cheap unless a claim was refused or a measurement
+    /// Enforces the memory budget on this shard. Cheap unless a claim was refused or a measurement
     /// is due.
-    fn keep_budget(&mut self) {
+    fn enforce_memory_budget(&mut self) {
         self.scrapes.fail_refused(&mut self.fetcher);
-        if let Some(is_short) = self.scrapes.account().begin_measuring(self.turn_began_ms) {
+        if let Some(is_short) = self
+            .scrapes
+            .memory_account()
+            .begin_measuring(self.turn_began_ms)
+        {
             if is_short {
                 self.sweep_series();
-                // Not `trim_soon`: the room is measured next.
+                // Not `trim_soon`, because free memory is measured next.
                 heap::trim();
             }
             self.scrapes.measure_memory(self.turn_began_ms);
@@ -526,7 +559,7 @@ impl Shard {
     /// Frees the series that no target has any more.
     fn sweep_series(&mut self) {
         self.scrapes.sweep_series();
-        self.pushes.sweep(&mut self.log.borrow_mut());
+        self.pushes.sweep(&mut self.wal.borrow_mut());
         self.delivery.sweep();
     }
 
@@ -534,19 +567,25 @@ impl Shard {
     /// response or the end of a file operation arrives.
     async fn wait(&mut self, more: bool, send_at_ms: u64) -> Result<(), String> {
         let idle = Duration::from_millis(self.next_record_ms().saturating_sub(self.turn_began_ms));
-        let mut write_at = self.log_tasks.driver().poll_before(Instant::now(), idle);
+        let mut write_at = self.wal_tasks.driver().poll_before(Instant::now(), idle);
         if self.has_disk_work() {
             executor::run_tasks().await;
-            write_at = self.log_tasks.driver().poll(Instant::now());
+            write_at = self.wal_tasks.driver().poll(Instant::now());
         }
         if self.pushes.is_waiting() {
-            self.pushes.settle(&self.log.borrow(), PushReply::send);
+            self.pushes
+                .respond_to_written(&self.wal.borrow(), PushReply::send);
         }
         let now_us = clock::monotonic_us();
         let now_ms = now_us / 1_000;
         self.turn_at_ms = now_ms;
-        (self.scrapes).note_lateness(now_ms.saturating_sub(self.turn_began_ms));
-        if more || self.reads.has_news() || send_at_ms <= now_ms || self.message.is_some() {
+        self.scrapes
+            .pause_if_stalled(now_ms.saturating_sub(self.turn_began_ms));
+        if more
+            || self.reads.has_finished_fetch()
+            || send_at_ms <= now_ms
+            || self.next_message.is_some()
+        {
             return self.sleep(Duration::ZERO).await;
         }
         let write_in = write_at.map(|at| at.saturating_duration_since(Instant::now()));
@@ -562,10 +601,10 @@ impl Shard {
         self.sleep(Duration::from_micros(sleep_us)).await
     }
 
-    /// Whether any task that works on the log is ready or waits for the disk.
+    /// Whether any task that works on the WAL is ready or waits for the disk.
     fn has_disk_work(&self) -> bool {
-        self.log_tasks.driver().is_busy()
-            || self.log_tasks.is_restoring()
+        self.wal_tasks.driver().is_busy()
+            || self.wal_tasks.is_restoring()
             || self.reads.is_busy()
             || self.delivery.is_working()
     }
@@ -581,16 +620,16 @@ impl Shard {
 
     /// Whether a message or an awaited response is ready. If not, its arrival ends the next sleep.
     fn poll_sources(&mut self, context: &mut Context<'_>) -> bool {
-        self.message = self.inbox.poll(context);
+        self.next_message = self.inbox.poll(context);
         let has_addresses = self.stop_deadline_ms.is_none() && self.scrapes.poll_addresses(context);
-        let has_message = self.message.is_some() || has_addresses;
+        let has_message = self.next_message.is_some() || has_addresses;
         self.delivery
-            .poll_answers(context, sending_now())
+            .poll_responses(context, sending_now())
             .is_ready()
             || has_message
     }
 
-    /// The earliest monotonic time at which a record can be logged, or 0 if unknown.
+    /// The earliest monotonic time at which a record can be appended, or 0 if unknown.
     fn next_record_ms(&self) -> u64 {
         match self.fetcher.in_flight() {
             0 => self.scrapes.due_ms(),
@@ -605,7 +644,9 @@ impl Shard {
             true => u64::MAX,
             false => self.scrapes.due_ms(),
         };
-        let mut until_ms = (self.ticks).wake_at_ms(&self.fetcher, now_ms, due_ms, soft_ms);
+        let mut until_ms = self
+            .poll_pacer
+            .wake_at_ms(&self.fetcher, now_ms, due_ms, soft_ms);
         if self.delivery.has_queued_endpoints() || self.scrapes.targets().awaits_credentials() {
             until_ms = until_ms.min(now_ms + RECOVERY_POLL_MS);
         }

@@ -1,11 +1,11 @@
-//! Holds what all shards of a process have in common, also those that send an adopted log.
+//! Holds what all shards of a process have in common, also those that send an adopted WAL.
 
 use crate::delivery::routing::Registry;
-use crate::delivery::{Commons, Orphans};
+use crate::delivery::{Orphans, SharedDelivery};
 use crate::memory::budget::Budget;
-use crate::scraping::appended::Appended;
+use crate::scraping::appended::AppendedSamples;
 use crate::scraping::malformed::MalformedLines;
-use ringscrape_remote_write::internal::Fronts;
+use ringscrape_remote_write::internal::Watermarks;
 use ringscrape_wal::quota::Usage;
 use std::path::PathBuf;
 use std::sync::atomic::{AtomicU64, AtomicUsize};
@@ -19,27 +19,27 @@ pub struct Shared {
     /// The lines that `lenient_parsing` has skipped.
     pub malformed: Arc<MalformedLines>,
     /// The samples of all scrapes.
-    pub appended: Arc<Appended>,
+    pub appended: Arc<AppendedSamples>,
     /// The CPU time that shards with targets have used, in microseconds.
     pub cpu_us: Arc<AtomicU64>,
-    /// The size of the adopted logs, which share the limit of the node's own.
+    /// The size of the adopted WALs, which share the limit of the node's own.
     pub adopted_bytes: Arc<AtomicU64>,
-    pub(crate) delivery: Commons,
-    /// By storage path, the sizes of its logs and the number of its shards' targets.
-    pub(crate) usages: Arc<Registry<PathBuf, Usage>>,
+    pub(crate) delivery: SharedDelivery,
+    /// By storage path, the sizes of its WALs and the number of its shards' targets.
+    pub(crate) wal_usages: Arc<Registry<PathBuf, Usage>>,
     pub(crate) target_counts: Arc<Registry<PathBuf, AtomicUsize>>,
 }
 
 impl Shared {
-    /// The backlogs without a successor, as of the last question for the shards' figures.
+    /// The backlogs without a successor, as of the last request for the shards' stats.
     pub fn orphans(&self) -> &Orphans {
         &self.delivery.orphans
     }
 
     /// How far the backlogs of this process and its peers have been sent.
     #[doc(hidden)]
-    pub fn fronts(&self) -> &Fronts {
-        &self.delivery.fronts
+    pub fn watermarks(&self) -> &Watermarks {
+        &self.delivery.watermarks
     }
 
     /// The value for entry points whose released signatures cannot take one. They pass it on.

@@ -1,7 +1,7 @@
 //! Starts a shard's thread and returns its mailbox.
 
 use crate::executor::{self, Io, Thread, panic_text};
-use crate::inbox::{Inbox, Mailbox, Message, Questions};
+use crate::inbox::{Inbox, InspectSender, Mailbox, Message};
 use crate::interface::options::ShardOptions;
 use crate::interface::{FromShard, MAILBOX_MESSAGES_MAX, ShardIndex};
 use crate::shard::Shard;
@@ -15,8 +15,8 @@ use tokio::sync::mpsc;
 pub struct ShardHandle {
     /// The channel to the shard.
     pub mailbox: Mailbox,
-    /// The way into `mailbox` for questions that nothing else waits for.
-    pub questions: Questions,
+    /// Sends inspection requests to `mailbox` without ever filling it.
+    pub requests: InspectSender,
     thread: Thread,
 }
 
@@ -40,7 +40,7 @@ impl ShardHandle {
         }
         let thread = start(options, shared, Box::new(inbox), reports)?;
         Ok(Self {
-            questions: Questions::new(&mailbox),
+            requests: InspectSender::new(&mailbox),
             mailbox,
             thread,
         })
@@ -69,7 +69,8 @@ pub(crate) fn start(
         reports: reports.clone(),
         reported: false,
     };
-    let (io, core) = (options.io, options.core);
+    let io = options.io;
+    let core = options.core;
     let main = move || async move {
         let mut exit_reporter = exit_reporter;
         let work = async {

@@ -1,6 +1,6 @@
 //! Converts the released options of the engine into its own, and runs it.
 
-use crate::options::{Options, RunError};
+use crate::options::{EngineOptions, RunError};
 use ringscrape_config::Features;
 use ringscrape_gossip::ClusterOptions;
 use ringscrape_server::Mount;
@@ -92,19 +92,14 @@ pub fn run_or_join_ring(
     more: MoreOptions,
     implied_cluster: Option<ClusterOptions>,
 ) -> Result<(), RunError> {
-    crate::run::run(Options {
-        listen_addresses: [vec![options.listen_address], more.more_listen_addresses].concat(),
+    let listen_addresses = [vec![options.listen_address], more.more_listen_addresses].concat();
+    crate::run::run_engine(EngineOptions {
         implied_cluster,
-        config_file: options.config_file,
-        storage_path: options.storage_path,
         retention_bytes_max: options.retention_bytes_max,
         retention_age_ms_max: options.retention_age_ms_max,
-        sync: options.sync,
         web_config_file: options.web_config_file,
-        monitoring_address: None,
         lifecycle: options.lifecycle,
         shows_bodies: options.lifecycle,
-        reloads: false,
         forgets_nodes: options.lifecycle,
         reads_configs: options.reads_configs,
         config_tokens_file: options.config_tokens_file,
@@ -119,5 +114,11 @@ pub fn run_or_join_ring(
         forget_after_ms: more.forget_after_ms,
         stops_early: more.stops_early,
         flags: more.flags,
+        ..EngineOptions::new(
+            options.config_file,
+            options.storage_path,
+            options.sync,
+            listen_addresses,
+        )
     })
 }

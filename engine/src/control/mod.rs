@@ -4,7 +4,7 @@
 //! The loop runs on the control thread. It waits for an [`Event`], passes it to the room that
 //! owns the affected state, and then calls [`Control::reconcile`]. Slow work runs in tasks.
 
-mod cluster_figures;
+mod cluster_stats;
 mod clustering;
 mod costs;
 mod desired;
@@ -20,18 +20,18 @@ mod sources;
 pub(crate) mod trial;
 mod web;
 
-use crate::options::{Options, RunError};
+use crate::options::{EngineOptions, RunError};
 use crate::server::Sites;
-use clustering::{Adopted, ClusterEvent, Clustering, Flush};
-pub(crate) use clustering::{Gossip, has_saved_fences};
+use clustering::{AdoptedWals, ClusterEvent, Clustering, FlushOptions};
+pub(crate) use clustering::{GossipHandle, has_saved_fences};
 use desired::Routes;
 use endpoints::Endpoints;
-pub(crate) use endpoints::log_sender::LogSender;
-use jobs::{Jobs, Origin, Relabelling, Update};
-pub(crate) use pushing::Pushing;
-use reconcile::Changed;
+pub(crate) use endpoints::wal_sender::WalSender;
+use jobs::{DiscoveryUpdate, Jobs, Origin, RelabelQueue};
+pub(crate) use pushing::PushControl;
+use reconcile::ChangeScope;
 use reports::{Readings, Reporter};
-use ringscrape_api::{MoreQuery, Query};
+use ringscrape_api::ControlRequest;
 use ringscrape_config::{Config, Destination, ScrapeConfig};
 use ringscrape_discovery::{Discovery, JobUpdate};
 use ringscrape_runtime::background::Background;
@@ -39,10 +39,10 @@ use ringscrape_runtime::clock;
 use ringscrape_shard::internal::Message;
 use ringscrape_shard::internal::aggregating::{Aggregation, Node, name_without_cluster};
 use series_budgets::SeriesBudgets;
-use shards::{ClockSteps, ForCluster, ShardEvent, flatten, reply_with};
-pub(crate) use shards::{Launcher, Scaling, Shards};
+use shards::{ClockSteps, ClusterReport, ShardEvent, flatten, reply_with};
+pub(crate) use shards::{ShardLauncher, ShardScaling, Shards};
 pub(crate) use sources::Service;
-use sources::{SourceEvent, Sources};
+use sources::{ConfigSources, SourceEvent};
 use std::collections::VecDeque;
 use std::ops::ControlFlow::{self, Break, Continue};
 use std::pin::pin;
@@ -57,7 +57,7 @@ use web::Web;
 const UPDATES_MAX: usize = 64;
 
 /// With this many events postponed, the messages of the gossip thread stay in their channel.
-const POSTPONED_MAX: usize = 16;
+const POSTPONED_EVENTS_MAX: usize = 16;
 
 /// The threads that the control loop gives work to.
 pub(crate) struct Threads {
@@ -66,22 +66,22 @@ pub(crate) struct Threads {
     pub(crate) network: Background,
     pub(crate) shards: Shards,
     /// `None` without a cluster.
-    pub(crate) gossip: Option<Gossip>,
-    pub(crate) launcher: Launcher,
-    pub(crate) scaling: Scaling,
+    pub(crate) gossip: Option<GossipHandle>,
+    pub(crate) launcher: ShardLauncher,
+    pub(crate) scaling: ShardScaling,
     /// `None` unless the node takes pushes.
-    pub(crate) pushing: Option<Pushing>,
+    pub(crate) pushing: Option<PushControl>,
 }
 
 /// Connects the rooms of the control plane.
 pub(crate) struct Control {
-    options: Arc<Options>,
+    options: Arc<EngineOptions>,
 
     // The sources of the desired state.
-    sources: Sources,
+    sources: ConfigSources,
     discovery: Discovery,
     updates: mpsc::Receiver<(JobUpdate, Arc<ScrapeConfig>)>,
-    relabelling: Relabelling,
+    relabelling: RelabelQueue,
     clustering: Option<Clustering>,
 
     // The present state.
@@ -91,17 +91,16 @@ pub(crate) struct Control {
     aggregation: Aggregation,
     shards: Shards,
     /// The logs of other nodes; `None` if there is no cluster and no such log.
-    adopted: Option<Adopted>,
+    adopted_wals: Option<AdoptedWals>,
     clock_steps: ClockSteps,
     series_budgets: SeriesBudgets,
-    launcher: Launcher,
-    scaling: Scaling,
-    pushing: Option<Pushing>,
+    launcher: ShardLauncher,
+    scaling: ShardScaling,
+    pushing: Option<PushControl>,
 
     // The API and what it shows.
     web: Web,
-    asked: mpsc::Receiver<Query>,
-    asked_more: mpsc::Receiver<MoreQuery>,
+    queries: mpsc::Receiver<ControlRequest>,
     /// The events that came during long work and had to wait for its end, oldest first.
     postponed: VecDeque<Event>,
     readings: Readings,
@@ -115,11 +114,11 @@ enum Event {
     /// Targets have been relabelled, or relabelling may start.
     Relabel,
     /// A job's new settings have waited too long for its discovery.
-    Overdue,
+    DiscoveryWaitOver,
     /// It is time to look for the successors of targets that have gone.
-    Successors,
-    /// The shards have room for more of a large change.
-    Resume,
+    SuccessorCheck,
+    /// The shards have capacity for more of a large change.
+    ResumeAssigning,
     Sources(SourceEvent),
     /// The jobs found by `kubernetes_monitors` have changed.
     Monitors,
@@ -128,26 +127,25 @@ enum Event {
     /// It is time to share out the budgets of series again.
     SeriesBudgets,
     /// It is time to look at the load of the shards.
-    Load,
-    Query(Query),
-    MoreQuery(MoreQuery),
+    MeasureLoad,
+    Query(ControlRequest),
     Hangup,
     Stop(&'static str),
 }
 
 impl Event {
     /// Whether it changes nothing, and may see a change that has reached the shards only in part.
-    fn only_reads(&self) -> bool {
+    fn is_read_only(&self) -> bool {
         match self {
             Self::Query(
-                Query::Marks(..)
-                | Query::Lacking { .. }
-                | Query::Drain { .. }
-                | Query::Forget { .. }
-                | Query::Reload(_),
+                ControlRequest::Marks(..)
+                | ControlRequest::Unacknowledged { .. }
+                | ControlRequest::Drain { .. }
+                | ControlRequest::Forget { .. }
+                | ControlRequest::Reload(_),
             ) => false,
-            Self::Query(_) | Self::MoreQuery(_) => true,
-            Self::Cluster(event) => event.only_reads(),
+            Self::Query(_) => true,
+            Self::Cluster(event) => event.is_read_only_request(),
             _ => false,
         }
     }
@@ -155,8 +153,9 @@ impl Event {
 
 impl Control {
     pub(crate) fn new(
-        options: Arc<Options>,
-        (config, known): (Config, Vec<Destination>),
+        options: Arc<EngineOptions>,
+        config: Config,
+        known: Vec<Destination>,
         sites: Arc<Sites>,
         threads: Threads,
         service: Option<Service>,
@@ -172,12 +171,16 @@ impl Control {
         let (discovered, updates) = mpsc::channel(UPDATES_MAX);
         let mut endpoints = Endpoints::new(&options.storage_path);
         let node = Node {
-            name: (gossip.as_ref())
-                .map_or_else(name_without_cluster, |one| one.thread.name.to_string()),
+            name: gossip.as_ref().map_or_else(name_without_cluster, |gossip| {
+                gossip.thread.name.to_string()
+            }),
             is_clustered: gossip.is_some(),
         };
-        let to_gossip = gossip.as_ref().map(|one| one.thread.mailbox.downgrade());
-        let aggregation = Aggregation::new(&options.storage_path, node, shards.for_aggregation());
+        let to_gossip = gossip
+            .as_ref()
+            .map(|gossip| gossip.thread.mailbox.downgrade());
+        let aggregation =
+            Aggregation::new(&options.storage_path, node, shards.aggregation_recipients());
         let clustering = gossip.map(|gossip| {
             let on_network = network.enter();
             let handle = tokio::runtime::Handle::current();
@@ -185,27 +188,27 @@ impl Control {
             let clustering =
                 Clustering::new(gossip, &options, &shards, handle, aggregation.inquirer());
             let links = clustering.links();
-            endpoints.prepare_with(move |endpoint, poster| {
+            endpoints.set_poster_hook(move |endpoint, poster| {
                 endpoints::warn_of_replica_label(endpoint);
                 links.attach(endpoint, poster);
             });
             clustering
         });
-        let sources = Sources::new(config, known, service, options.clone(), sites.clone());
+        let sources = ConfigSources::new(config, known, service, options.clone(), sites.clone());
         let (started_ms, _) = sources.last_reload();
-        let pushes = pushing.as_ref().map(|own| own.pushes.clone());
-        let (web, (asked, asked_more)) = Web::new(network, sites, to_gossip, pushes);
+        let pushes = pushing.as_ref().map(|pushing| pushing.pushes.clone());
+        let (web, queries) = Web::new(network, sites, to_gossip, pushes);
         Self {
             sources,
             discovery: Discovery::with_settings(discovered),
             updates,
-            relabelling: Relabelling::new(clustering.is_some(), shards.shared().budget.clone()),
+            relabelling: RelabelQueue::new(clustering.is_some(), shards.shared().budget.clone()),
             clustering,
             jobs: Jobs::new(shards.len()),
             routes: Routes::open(&options.storage_path),
             endpoints,
             aggregation,
-            adopted: None,
+            adopted_wals: None,
             clock_steps: ClockSteps::new(&shards),
             series_budgets: SeriesBudgets::new(),
             launcher,
@@ -213,8 +216,7 @@ impl Control {
             pushing,
             shards,
             web,
-            asked,
-            asked_more,
+            queries,
             postponed: VecDeque::new(),
             readings: Readings::new(started_ms, &options),
             options,
@@ -231,31 +233,30 @@ impl Control {
         let signal_error = |error| RunError::start("signal handling", &error);
         let mut terminate = signal(SignalKind::terminate()).map_err(signal_error)?;
         let mut interrupt = signal(SignalKind::interrupt()).map_err(signal_error)?;
-        let stop_serving = (self.web).serve(listeners, &self.options, &self.shards);
+        let stop_serving = self.web.serve(listeners, &self.options, &self.shards);
         self.start().await?;
         let monitors = self
             .discovery
             .shared::<ringscrape_kubernetes::MonitorJobs>();
         let outcome = loop {
-            let have_room = self.shards.have_room();
+            let have_capacity = self.shards.wait_for_capacity();
             // The cluster's events keep their order.
-            let is_next = !(self.postponed.iter()).any(|one| matches!(one, Event::Cluster(_)));
+            let is_next = !(self.postponed.iter()).any(|event| matches!(event, Event::Cluster(_)));
             let event = tokio::select! {
                 Some(event) = async { self.postponed.pop_front() } => event,
                 Some(event) = self.shards.next() => Event::Shards(event),
                 event = Clustering::next(&mut self.clustering), if is_next => Event::Cluster(event),
                 Some(update) = self.updates.recv() => Event::Discovered(update),
-                () = self.relabelling.turn() => Event::Relabel,
-                () = self.jobs.wait_overdue() => Event::Overdue,
-                () = self.jobs.successors_due() => Event::Successors,
-                () = have_room, if self.jobs.is_unfinished() => Event::Resume,
+                () = self.relabelling.wait_for_work() => Event::Relabel,
+                () = self.jobs.wait_overdue() => Event::DiscoveryWaitOver,
+                () = self.jobs.successors_due() => Event::SuccessorCheck,
+                () = have_capacity, if self.jobs.is_unfinished() => Event::ResumeAssigning,
                 event = self.sources.next() => Event::Sources(event),
                 () = monitors.changed() => Event::Monitors,
                 () = self.clock_steps.next_large() => Event::ClockSetBack,
                 () = self.series_budgets.due() => Event::SeriesBudgets,
-                () = self.scaling.due() => Event::Load,
-                Some(query) = self.asked.recv() => Event::Query(query),
-                Some(query) = self.asked_more.recv() => Event::MoreQuery(query),
+                () = self.scaling.due() => Event::MeasureLoad,
+                Some(query) = self.queries.recv() => Event::Query(query),
                 _ = hangup.recv() => Event::Hangup,
                 _ = terminate.recv() => Event::Stop("SIGTERM"),
                 _ = interrupt.recv() => Event::Stop("SIGINT"),
@@ -273,9 +274,9 @@ impl Control {
         self.keep_continued_series().await;
         // Close the query channel, so that pending API queries are told that the process is
         // stopping.
-        drop((self.asked, self.asked_more, self.postponed));
+        drop((self.queries, self.postponed));
         drop(self.discovery);
-        let flush = Flush {
+        let flush = FlushOptions {
             deadline_ms: self.options.flush_deadline_ms,
             stops_early: self.options.stops_early,
         };
@@ -288,16 +289,23 @@ impl Control {
         let stopped = match self.clustering {
             Some(clustering) => {
                 // The series of these go on from here if the node starts again.
-                let kept = (self.jobs.assigned_keys()).chain(self.aggregation.keys().0);
+                let kept = self
+                    .jobs
+                    .assigned_keys()
+                    .chain(self.aggregation.result_keys().0);
                 let shards = (self.shards, kept.collect());
                 clustering.stop(shards, flush, signal).await
             }
             None => {
-                let awaited = self.adopted.iter().flat_map(Adopted::mailboxes).collect();
-                let shards = self.shards.waiting_for(awaited);
+                let awaited = self
+                    .adopted_wals
+                    .iter()
+                    .flat_map(AdoptedWals::mailboxes)
+                    .collect();
+                let shards = self.shards.with_awaited_shards(awaited);
                 let stopped = shards.stop(flush.deadline_ms, flush.stops_early).await;
-                if let Some(adopted) = &self.adopted {
-                    adopted.leave_behind().await;
+                if let Some(adopted) = &self.adopted_wals {
+                    adopted.close_and_warn().await;
                 }
                 stopped
             }
@@ -318,25 +326,28 @@ impl Control {
     /// Restores the state saved on disk, and applies the first configuration.
     async fn start(&mut self) -> Result<(), RunError> {
         self.sources.start().await;
-        let (options, shards) = (&self.options, &self.shards);
-        self.adopted = match &mut self.clustering {
+        let options = &self.options;
+        let shards = &self.shards;
+        self.adopted_wals = match &mut self.clustering {
             Some(clustering) => Some(clustering.start(options, shards).await),
             None => {
                 shards.broadcast(|| Message::ShareTimestamps(true)).await;
-                Adopted::resume_alone(options, shards).await
+                AdoptedWals::resume_standalone(options, shards).await
             }
         };
-        let applied = self.reconcile(Changed::Everything).await;
-        (self.adopted.iter()).for_each(|adopted| adopted.custodian.start_asking());
+        let applied = self.reconcile(ChangeScope::Everything).await;
+        self.adopted_wals
+            .iter()
+            .for_each(|adopted| adopted.custodian.start_timer());
         applied.map_err(|error| RunError::start("remote write", &error))
     }
 
     /// Queues a discovery update, unless it removes so many targets that the peers have to confirm
     /// it first.
-    fn admit(&mut self, (update, config): (JobUpdate, Arc<ScrapeConfig>)) {
-        let update = Update::new(update, Origin::new(config));
+    fn admit_update(&mut self, (update, config): (JobUpdate, Arc<ScrapeConfig>)) {
+        let update = DiscoveryUpdate::new(update, Origin::new(config));
         let admitted = match &mut self.clustering {
-            Some(clustering) => clustering.admit(update, &self.jobs),
+            Some(clustering) => clustering.admit_update(update, &self.jobs),
             None => Some(update),
         };
         if let Some(update) = admitted {
@@ -345,59 +356,66 @@ impl Control {
     }
 
     /// Passes an event to its room. Returns what has changed, or `Break` to stop.
-    async fn handle(&mut self, event: Event) -> Result<ControlFlow<(), Changed>, RunError> {
+    async fn handle(&mut self, event: Event) -> Result<ControlFlow<(), ChangeScope>, RunError> {
         match event {
             Event::Shards(event) => {
                 match (self.shards.handle(event).await?, &mut self.clustering) {
-                    (Some(report), Some(clustering)) => clustering.handle_shard(report).await,
-                    (Some(ForCluster::Paused(shard)), None) => {
+                    (Some(report), Some(clustering)) => {
+                        clustering.handle_shard_report(report).await
+                    }
+                    (Some(ClusterReport::Paused(shard)), None) => {
                         self.shards.send(shard, Message::Resume).await
                     }
                     _ => {}
                 }
             }
-            Event::Cluster(ClusterEvent::Unclaimed) => {
+            Event::Cluster(ClusterEvent::UnclaimedTargets) => {
                 if let Some(clustering) = &mut self.clustering {
-                    let changes = clustering.settle(&self.shards, &mut self.jobs).await;
+                    let changes = clustering
+                        .resolve_unclaimed(&self.shards, &mut self.jobs)
+                        .await;
                     self.assign(changes).await;
                 }
             }
             Event::Cluster(event) => {
                 if let Some(clustering) = &mut self.clustering {
-                    let (node, queries) = ((&self.shards, &self.jobs), self.web.queries());
-                    (clustering.handle(event, node, &self.discovery, queries)).await?;
+                    let node = (&self.shards, &self.jobs);
+                    let queries = self.web.queries();
+                    clustering
+                        .handle(event, node, &self.discovery, queries)
+                        .await?;
                     if clustering.has_left(&self.shards).await {
                         return Ok(Break(()));
                     }
-                    for update in clustering.take_confirmed() {
+                    for update in clustering.take_confirmed_updates() {
                         self.relabelling.add_update(update);
                     }
                 }
             }
             Event::Discovered(update) => {
-                self.admit(update);
+                self.admit_update(update);
                 while let Ok(update) = self.updates.try_recv() {
-                    self.admit(update);
+                    self.admit_update(update);
                 }
-                return Ok(Continue(Changed::Relabelling));
+                return Ok(Continue(ChangeScope::Relabelling));
             }
-            Event::Relabel => return Ok(Continue(Changed::Relabelling)),
-            Event::Overdue => return Ok(Continue(Changed::Overdue)),
-            Event::Successors => {
+            Event::Relabel => return Ok(Continue(ChangeScope::Relabelling)),
+            Event::DiscoveryWaitOver => return Ok(Continue(ChangeScope::DiscoveryWaitOver)),
+            Event::SuccessorCheck => {
                 let keys = self.jobs.take_continued().unwrap_or_default();
                 self.shards.keep_series(keys).await;
             }
-            Event::Resume => return Ok(Continue(Changed::Unfinished)),
+            Event::ResumeAssigning => return Ok(Continue(ChangeScope::PartlySent)),
             Event::Sources(SourceEvent::Stored(stored)) => {
-                let names = self.sources.take_stored(&stored);
+                let names = self.sources.apply_store_update(&stored);
                 // After a periodic listing of the store, even a failed one, apply everything again
                 // to drop unused endpoints.
-                return Ok(Continue(match stored.is_of_listing {
-                    true => Changed::Everything,
-                    false => Changed::Stored(names),
+                return Ok(Continue(match stored.is_from_listing {
+                    true => ChangeScope::Everything,
+                    false => ChangeScope::StoredConfigs(names),
                 }));
             }
-            Event::Monitors => return Ok(Continue(Changed::Everything)),
+            Event::Monitors => return Ok(Continue(ChangeScope::Everything)),
             // In a cluster the gossip thread notices the step too, and sends a new timeline.
             Event::ClockSetBack if self.clustering.is_some() => {}
             Event::ClockSetBack => {
@@ -406,20 +424,23 @@ impl Control {
                 self.assign(changes).await;
             }
             Event::SeriesBudgets => {
-                let peers = self.clustering.as_ref().map(Clustering::peers_now);
+                let peers = self.clustering.as_ref().map(Clustering::current_peers);
                 self.series_budgets.start_round(&self.shards, peers);
             }
-            Event::Load => self.grow_if_busy().await?,
-            Event::Query(query) => self.answer(query).await,
-            Event::MoreQuery(query) => self.reporter().answer_more(query).await,
+            Event::MeasureLoad => self.grow_if_busy().await?,
+            Event::Query(query) => self.respond(query).await,
             Event::Hangup => self.sources.request_reload(None),
-            Event::Sources(SourceEvent::Loaded(loaded)) => self.relabelling.add_reload(*loaded),
+            Event::Sources(SourceEvent::LoadedConfig(loaded)) => {
+                self.relabelling.add_reload(*loaded)
+            }
             Event::Stop(signal) => {
-                self.pushing.iter_mut().for_each(Pushing::stop);
-                let (flush_ms, stops_early) =
-                    (self.options.flush_deadline_ms, self.options.stops_early);
+                self.pushing.iter_mut().for_each(PushControl::stop);
+                let flush_ms = self.options.flush_deadline_ms;
+                let stops_early = self.options.stops_early;
                 let clustering = self.clustering.as_mut();
-                if !clustering.is_some_and(|one| one.begin_leave(flush_ms, stops_early)) {
+                if !clustering
+                    .is_some_and(|clustering| clustering.begin_leave(flush_ms, stops_early))
+                {
                     info!(
                         signal,
                         "stopping: flushing the WAL; unsent samples stay on disk"
@@ -432,55 +453,64 @@ impl Control {
                 );
             }
         }
-        Ok(Continue(Changed::Nothing))
+        Ok(Continue(ChangeScope::Nothing))
     }
 
-    /// Passes a query to the room that answers it.
-    async fn answer(&mut self, query: Query) {
+    /// Passes a query to the module that responds to it.
+    async fn respond(&mut self, query: ControlRequest) {
         match query {
-            Query::Ready(answer) => drop(answer.send(self.reporter().readiness())),
-            Query::Marks(..) | Query::Lacking { .. } => {
+            ControlRequest::Ready(reply) => drop(reply.send(self.reporter().readiness())),
+            ControlRequest::Marks(..) | ControlRequest::Unacknowledged { .. } => {
                 if let Some(clustering) = &self.clustering {
-                    clustering.answer_query(query);
+                    clustering.respond_to_query(query);
                 }
             }
-            Query::Reload(answer) => self.sources.request_reload(Some(answer)),
-            Query::Fleet(answer) => drop(answer.send(self.reporter().fleet())),
-            Query::Jobs(answer) => drop(answer.send(self.jobs.discovered())),
-            Query::Metadata(answer) => {
+            ControlRequest::Reload(reply) => self.sources.request_reload(Some(reply)),
+            ControlRequest::Fleet(reply) => drop(reply.send(self.reporter().fleet())),
+            ControlRequest::Jobs(reply) => drop(reply.send(self.jobs.discovered())),
+            ControlRequest::Metadata(reply) => {
                 let asked = self.shards.ask(Message::metadata_in_slices).await;
-                reply_with(asked, answer, flatten)
+                reply_with(asked, reply, flatten)
             }
-            Query::Status(answer) => {
-                drop(answer.send(self.reporter().process_status(&self.options)))
+            ControlRequest::Status(reply) => {
+                drop(reply.send(self.reporter().process_status(&self.options)))
             }
-            Query::Cluster(answer) => self.reporter().cluster(answer),
-            Query::Discovery(answer) => drop(answer.send(self.discovery.status())),
-            Query::Service(answer) => {
-                let _ = answer.send(self.sources.service().map(Service::for_api));
+            ControlRequest::Cluster(reply) => self.reporter().cluster(reply),
+            ControlRequest::Discovery(reply) => drop(reply.send(self.discovery.status())),
+            ControlRequest::Service(reply) => {
+                let _ = reply.send(self.sources.service().map(Service::for_api));
             }
-            Query::Health { keys, answer } => {
+            ControlRequest::Health { keys, reply } => {
                 let asked = match keys {
                     None => self.shards.ask(Message::Statuses).await,
                     Some(keys) => self.shards.ask_statuses(keys).await,
                 };
-                reply_with(asked, answer, flatten);
+                reply_with(asked, reply, flatten);
             }
-            Query::Configs { names, answer } => self.reporter().configs(names, answer).await,
-            Query::Overview(answer) => self.reporter().overview(answer).await,
-            Query::Drain { is_drained, answer } => {
-                let _ = answer.send(match &mut self.clustering {
+            ControlRequest::Configs { names, reply } => self.reporter().configs(names, reply).await,
+            ControlRequest::Overview(reply) => self.reporter().overview(reply).await,
+            ControlRequest::Drain { is_drained, reply } => {
+                let _ = reply.send(match &mut self.clustering {
                     Some(clustering) => clustering.drain(is_drained),
                     None if is_drained => Err(no_cluster("no other node could take its targets")),
                     None => Err(no_cluster("it was not drained")),
                 });
             }
-            Query::Forget { node, answer } => match &self.clustering {
-                Some(clustering) => clustering.gossip.forget(node, answer),
-                None => drop(answer.send(Err(no_cluster("it has no members to forget")))),
+            ControlRequest::Forget { node, reply } => match &self.clustering {
+                Some(clustering) => clustering.gossip.forget(node, reply),
+                None => drop(reply.send(Err(no_cluster("it has no members to forget")))),
             },
-            Query::Metrics(answer) => self.reporter().metrics(answer),
-            Query::Targets(answer) => self.reporter().targets(None, answer).await,
+            ControlRequest::Metrics(reply) => self.reporter().metrics(reply),
+            ControlRequest::Targets {
+                job,
+                with_active,
+                reply,
+            } => match with_active {
+                true => self.reporter().targets(job, reply).await,
+                false => self.reporter().jobs(job.as_deref(), reply),
+            },
+            ControlRequest::Lists(reply) => drop(reply.send(Some(self.jobs.target_lists()))),
+            ControlRequest::Fitness(reply) => self.reporter().fitness(reply),
         }
     }
 
@@ -490,7 +520,7 @@ impl Control {
             sources: &self.sources,
             discovery: &self.discovery,
             clustering: self.clustering.as_ref(),
-            adopted: self.adopted.as_ref(),
+            adopted: self.adopted_wals.as_ref(),
             jobs: &self.jobs,
             aggregation: &self.aggregation,
             shards: &self.shards,
@@ -500,30 +530,28 @@ impl Control {
         }
     }
 
-    /// Answers questions until `end` completes, in the middle of work that no other event may
+    /// Responds to requests until `end` completes, in the middle of work that no other event may
     /// interrupt. Those that do more than read are postponed.
-    async fn answer_until(&mut self, end: impl Future<Output = ()>) {
+    async fn respond_until(&mut self, end: impl Future<Output = ()>) {
         let mut end = pin!(end);
         loop {
-            let has_room = self.postponed.len() < POSTPONED_MAX;
+            let has_capacity = self.postponed.len() < POSTPONED_EVENTS_MAX;
             let event = tokio::select! {
                 () = &mut end => return,
-                Some(query) = self.asked.recv() => Event::Query(query),
-                Some(query) = self.asked_more.recv() => Event::MoreQuery(query),
-                event = Clustering::next_message(&mut self.clustering), if has_room => {
+                Some(query) = self.queries.recv() => Event::Query(query),
+                event = Clustering::next_message(&mut self.clustering), if has_capacity => {
                     Event::Cluster(event)
                 }
             };
             match event {
-                event if !event.only_reads() => self.postponed.push_back(event),
-                Event::Query(query) => self.answer(query).await,
-                Event::MoreQuery(query) => self.reporter().answer_more(query).await,
+                event if !event.is_read_only() => self.postponed.push_back(event),
+                Event::Query(query) => self.respond(query).await,
                 Event::Cluster(event) => {
                     if let Some(clustering) = &mut self.clustering {
                         let node = (&self.shards, &self.jobs);
                         let done =
                             clustering.handle(event, node, &self.discovery, self.web.queries());
-                        // Ignore the error: a question causes none.
+                        // Ignore the error: a request causes none.
                         let _ = done.await;
                     }
                 }

@@ -1,40 +1,40 @@
-//! Decides from when and until when the node takes pushes, and where they go.
+//! Decides when the node starts and stops accepting pushed samples, and to which endpoints they go.
 
 use super::clustering::Clustering;
 use super::shards::Shards;
-use crate::options::{Options, RunError, Tuning};
-use ringscrape_api::{Pushes, Readiness};
-use ringscrape_config::Endpoint;
+use crate::options::{EngineOptions, RunError};
+use ringscrape_api::{PushHandler, Readiness};
+use ringscrape_config::EndpointConfig;
 use ringscrape_shard::internal::{PushReceiver, Shared};
 use std::sync::Arc;
 use tracing::warn;
 
-/// The most connections that senders get, which is also at most a quarter of the open files.
+/// The most connections for clients that push. They also get at most a quarter of the open files.
 const CONNECTIONS_MAX: u64 = 16_384;
-/// An estimate of an idle connection's memory. All of them may take a quarter of the limit.
+/// The estimated memory of an idle connection. All connections together may take a quarter of the
+/// memory limit.
 const CONNECTION_BYTES: u64 = 128 << 10;
 
 /// The control loop's side of `--web.enable-remote-write-receiver`.
-pub(crate) struct Pushing {
-    pub(super) pushes: Arc<Pushes>,
-    pub(crate) connections: u64,
+pub(crate) struct PushControl {
+    pub(super) pushes: Arc<PushHandler>,
+    pub(crate) connections_max: u64,
     has_tenant_header: bool,
-    /// The endpoints and the number of shards that pushes go to, once they are taken.
-    opened: Option<(Vec<Arc<Endpoint>>, usize)>,
+    /// The endpoints and the number of shards that pushes go to; `None` until pushes are accepted.
+    destination: Option<(Vec<Arc<EndpointConfig>>, usize)>,
     is_stopped: bool,
 }
 
-impl Pushing {
-    /// Returns `None` without the flag.
+impl PushControl {
+    /// Starts the thread for pushes. Returns `None` without `--web.enable-remote-write-receiver`.
     pub(crate) fn start(
-        options: &Options,
-        tuning: &Tuning,
+        options: &EngineOptions,
         shared: &Shared,
     ) -> Result<Option<Self>, RunError> {
-        if !tuning.takes_pushes {
+        if !options.takes_pushes {
             return Ok(None);
         }
-        let header = tuning
+        let header = options
             .push_tenant_header
             .as_deref()
             .map(str::parse)
@@ -49,42 +49,46 @@ impl Pushing {
         let receiver =
             receiver.map_err(|error| RunError::start("the thread for pushes", &error))?;
         let memory_bytes = shared.budget.limit().bytes;
-        let room = (memory_bytes / CONNECTION_BYTES).min(ringscrape_metrics::nofile_limits().0);
+        let capacity = (memory_bytes / CONNECTION_BYTES).min(ringscrape_metrics::nofile_limits().0);
         Ok(Some(Self {
             has_tenant_header: header.is_some(),
-            pushes: Arc::new(Pushes::new(receiver, header, memory_bytes)),
-            connections: CONNECTIONS_MAX.min(room / 4),
-            opened: None,
+            pushes: Arc::new(PushHandler::new(receiver, header, memory_bytes)),
+            connections_max: CONNECTIONS_MAX.min(capacity / 4),
+            destination: None,
             is_stopped: false,
         }))
     }
 
-    /// Follows the file's endpoints, which the shards must have been sent.
+    /// Starts accepting pushes once the node is ready, and directs them to the file's current
+    /// `endpoints`. The shards must already have been sent these endpoints.
     pub(super) async fn reconcile(
         &mut self,
-        endpoints: &[Arc<Endpoint>],
+        endpoints: &[Arc<EndpointConfig>],
         shards: &Shards,
         clustering: Option<&Clustering>,
     ) {
-        let is_same = |own: &[Arc<Endpoint>]| {
-            own.iter()
+        let is_same = |current: &[Arc<EndpointConfig>]| {
+            current
+                .iter()
                 .map(Arc::as_ptr)
                 .eq(endpoints.iter().map(Arc::as_ptr))
         };
-        match (&self.opened, clustering) {
+        match (&self.destination, clustering) {
             _ if self.is_stopped => return,
-            (Some((own, count)), _) if is_same(own) && *count == shards.len() => return,
-            (None, Some(own)) if matches!(own.readiness(), Readiness::Starting) => return,
-            (None, Some(own)) => own.follow_moved().await,
+            (Some((current, count)), _) if is_same(current) && *count == shards.len() => return,
+            (None, Some(clustering)) if matches!(clustering.readiness(), Readiness::Starting) => {
+                return;
+            }
+            (None, Some(clustering)) => clustering.wait_for_adopted_wals().await,
             _ => {}
         }
-        self.warn(endpoints);
+        self.warn_of_settings(endpoints);
         self.pushes.receiver.open(endpoints, &shards.mailboxes());
-        self.opened = Some((endpoints.to_vec(), shards.len()));
+        self.destination = Some((endpoints.to_vec(), shards.len()));
     }
 
     pub(super) fn is_open(&self) -> bool {
-        self.opened.is_some()
+        self.destination.is_some()
     }
 
     pub(super) fn stop(&mut self) {
@@ -92,21 +96,21 @@ impl Pushing {
         self.pushes.receiver.close();
     }
 
-    fn warn(&self, endpoints: &[Arc<Endpoint>]) {
-        for one in endpoints {
-            let endpoint = one.identity.as_str();
-            if one.shaping().is_some() {
+    fn warn_of_settings(&self, endpoints: &[Arc<EndpointConfig>]) {
+        for other_endpoint in endpoints {
+            let endpoint = other_endpoint.identity.as_str();
+            if other_endpoint.shaping.is_some() {
                 warn!(
                     endpoint,
                     "pushed samples are sent unchanged, without aggregation or downsampling"
                 );
             }
-            match (&one.routing().tenants, self.has_tenant_header) {
+            match (&other_endpoint.routing.tenants, self.has_tenant_header) {
                 (None, true) => warn!(
                     endpoint,
                     "this endpoint has no `tenant`, so it gets the pushes of all tenants as one"
                 ),
-                (Some(own), false) if own.default.is_none() => warn!(
+                (Some(tenants), false) if tenants.default.is_none() => warn!(
                     endpoint,
                     "all pushes are refused, because they have no tenant: set `tenant.default`, or \
                      --web.remote-write-receiver.tenant-header"

@@ -6,32 +6,32 @@
 
 use super::Control;
 use super::clustering::Clustering;
-use super::desired::Desired;
+use super::desired::DesiredJobs;
 use super::jobs::Change;
 use super::shards::{QUEUED_MAX, Shards};
-use super::sources::Loaded;
+use super::sources::LoadedConfig;
 use ringscrape_remote_write::post::PostError;
 use ringscrape_runtime::clock;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-/// How long the reassigning of all targets goes on before questions are answered.
-const UNANSWERED_MAX: Duration = Duration::from_millis(10);
+/// While all targets are being reassigned, the work pauses this often to respond to requests.
+const RESPOND_INTERVAL: Duration = Duration::from_millis(10);
 
 /// The part of the desired state that an event has changed. Only that part is compared, since a
 /// node may have 10,000 jobs and a million targets.
-pub(super) enum Changed {
+pub(super) enum ChangeScope {
     /// Nothing, except perhaps the cluster's target ownership or this node's role, which are always
     /// checked.
     Nothing,
     /// Discovery updates or reloads wait to be relabelled or applied.
     Relabelling,
-    /// Settings that waited for discovery are due.
-    Overdue,
-    /// Nothing more, but a large change has been sent to the shards only in part.
-    Unfinished,
+    /// New settings have waited too long for their discovery sources, and must be applied now.
+    DiscoveryWaitOver,
+    /// Nothing new, but a large change has been sent to the shards only in part.
+    PartlySent,
     /// The stored configurations with these names.
-    Stored(Vec<Arc<str>>),
+    StoredConfigs(Vec<Arc<str>>),
     /// Any job or endpoint.
     Everything,
 }
@@ -41,11 +41,11 @@ impl Control {
     ///
     /// # Errors
     /// An endpoint of the current configuration cannot be used.
-    pub(super) async fn reconcile(&mut self, changed: Changed) -> Result<(), PostError> {
+    pub(super) async fn reconcile(&mut self, changed: ChangeScope) -> Result<(), PostError> {
         self.apply_timeline().await;
         match changed {
-            Changed::Nothing => {}
-            Changed::Relabelling => {
+            ChangeScope::Nothing => {}
+            ChangeScope::Relabelling => {
                 let changes = self.relabelling.apply_updates(&mut self.jobs);
                 self.assign(changes).await;
                 while let Some(loaded) = self.relabelling.take_reload(&mut self.jobs) {
@@ -53,28 +53,30 @@ impl Control {
                 }
                 self.relabelling.start_updates(&mut self.jobs);
             }
-            Changed::Overdue => {
+            ChangeScope::DiscoveryWaitOver => {
                 let now_ms = clock::now_ms();
                 let touched = self.jobs.end_waits(tokio::time::Instant::now(), now_ms);
                 let changes = self.jobs.reconcile(&touched, now_ms);
                 self.assign(changes).await;
             }
-            Changed::Unfinished => {
+            ChangeScope::PartlySent => {
                 let changes = Vec::from_iter(self.jobs.resume());
                 self.assign(changes).await;
             }
-            Changed::Stored(names) => self.apply_stored(&names).await?,
-            Changed::Everything => self.apply_all().await?,
+            ChangeScope::StoredConfigs(names) => self.apply_stored(&names).await?,
+            ChangeScope::Everything => self.apply_all().await?,
         }
         if let Some(clustering) = &mut self.clustering {
-            let knows_stored = self.sources.knows_stored();
+            let knows_stored = self.sources.has_store_responded();
             clustering.propose(&self.jobs, knows_stored).await;
             clustering.note_progress(&self.jobs);
             self.aggregation.set_takeovers(|| clustering.takeovers());
         }
         if let Some(pushing) = &mut self.pushing {
-            let endpoints = &self.sources.config().remote_write;
-            (pushing.reconcile(endpoints, &self.shards, self.clustering.as_ref())).await;
+            let endpoints = &self.routes.file_endpoints;
+            pushing
+                .reconcile(endpoints, &self.shards, self.clustering.as_ref())
+                .await;
         }
         Ok(())
     }
@@ -83,38 +85,42 @@ impl Control {
     async fn apply_timeline(&mut self) {
         let now_ms = clock::now_ms();
         let clustering = self.clustering.as_mut();
-        let Some(timeline) = clustering.and_then(|one| one.take_due_timeline(now_ms)) else {
+        let Some(timeline) = clustering.and_then(|clustering| clustering.take_due_timeline(now_ms))
+        else {
             return;
         };
         let mut reassigning = self.jobs.begin_reassigning(Some(timeline), now_ms);
-        let mut answered_at = Instant::now();
+        let mut responded_at = Instant::now();
         let mut changes = loop {
-            if let Some(changes) = self.jobs.reassign_some(&mut reassigning) {
+            if let Some(changes) = self.jobs.reassign_batch(&mut reassigning) {
                 break changes;
-            } else if answered_at.elapsed() >= UNANSWERED_MAX {
-                self.answer_until(tokio::task::yield_now()).await;
-                answered_at = Instant::now();
+            } else if responded_at.elapsed() >= RESPOND_INTERVAL {
+                self.respond_until(tokio::task::yield_now()).await;
+                responded_at = Instant::now();
             }
         };
         if let Some(clustering) = &mut self.clustering {
-            changes = clustering.conclude_timeline((changes, now_ms), &mut self.jobs);
+            changes = clustering.finish_reassignment(changes, now_ms, &mut self.jobs);
         }
         self.assign(changes).await;
-        self.clustering.iter_mut().for_each(Clustering::set_applied);
+        self.clustering
+            .iter_mut()
+            .for_each(Clustering::mark_timeline_applied);
     }
 
     /// Applies a new configuration, or keeps the old one if that fails.
-    async fn apply_reload(&mut self, loaded: Loaded) {
+    async fn apply_reload(&mut self, loaded: LoadedConfig) {
         let (former, reply) = self.sources.begin_reload(loaded);
         let applied = match former {
             Ok(former) => self.apply_all().await.map_err(|error| {
                 self.sources.undo_reload(former);
-                (self.routes.of_file).clone_from(&self.sources.config().remote_write);
+                self.routes.file_endpoints = self.sources.config().endpoints();
                 error.to_string()
             }),
             Err(reason) => Err(reason),
         };
-        (self.sources).end_reload(reply, &self.options.config_file, applied);
+        self.sources
+            .end_reload(reply, &self.options.config_file, applied);
         self.jobs.end_reload();
     }
 
@@ -124,79 +130,84 @@ impl Control {
         let Some(catalog) = self.sources.catalog().filter(|_| !names.is_empty()) else {
             return Ok(());
         };
-        let desired = Desired::of_stored(catalog, names, &mut self.routes);
-        let is_unsettled = self.routes.note(catalog, names, clock::now_ms());
-        if is_unsettled || !self.routes.are_linked(&desired.routes) {
+        let desired = DesiredJobs::of_stored(catalog, names, &mut self.routes);
+        let is_unsettled = self
+            .routes
+            .note_changed_configs(catalog, names, clock::now_ms());
+        if is_unsettled || !self.routes.are_sent(&desired.routes) {
             return self.apply_all().await;
         }
-        desired.rediscover(names, &self.jobs, &mut self.discovery);
+        desired.update_discovery(names, &self.jobs, &mut self.discovery);
         let changes = self
             .jobs
             .apply_stored(names, &desired.jobs, clock::now_ms());
         self.assign(changes).await;
         drop(desired);
-        self.routes.sweep();
+        self.routes.drop_unused();
         Ok(())
     }
 
     /// Applies all jobs and endpoints. Unchanged ones keep running.
     async fn apply_all(&mut self) -> Result<(), PostError> {
         let now_ms = clock::now_ms();
-        let (config, catalog) = (self.sources.config(), self.sources.catalog());
-        // Until the store has answered, an empty catalog does not mean that all are deleted.
-        let knows_stored = self.sources.knows_stored();
-        if let Some(catalog) = catalog.filter(|one| knows_stored || !one.known().is_empty()) {
-            self.routes.settle(catalog, now_ms);
+        let config = self.sources.config();
+        let catalog = self.sources.catalog();
+        // Until the store has responded, an empty catalog does not mean that all configurations are
+        // deleted.
+        let knows_stored = self.sources.has_store_responded();
+        if let Some(catalog) = catalog.filter(|catalog| knows_stored || !catalog.known().is_empty())
+        {
+            self.routes.decide_successors(catalog, now_ms);
         }
-        let mut desired = Desired::of(config, catalog, &mut self.routes);
+        let mut desired = DesiredJobs::of_all(config, catalog, &mut self.routes);
         let yielding = desired.add_monitors(config, &self.discovery.shared(), &mut self.jobs);
         let links = self.endpoints.apply(
-            &config.remote_write,
+            &self.routes.file_endpoints,
             &desired.endpoints,
             self.shards.len(),
             now_ms,
         )?;
-        let in_force = self.jobs.without_awaited(&desired.scrape_configs);
-        (self
-            .aggregation
-            .apply(self.endpoints.in_force(), &in_force, now_ms))
-        .await;
+        let in_force = self.jobs.effective_configs(&desired.scrape_configs);
+        self.aggregation
+            .apply(self.endpoints.in_force(), &in_force, now_ms)
+            .await;
         if let (Some(clustering), Some(_)) = (&self.clustering, &links) {
-            clustering.set_result_keys(self.aggregation.keys());
+            clustering.set_result_keys(self.aggregation.result_keys());
             clustering.set_endpoints(self.endpoints.in_force());
         }
-        if let (Some(adopted), Some(_)) = (&self.adopted, &links) {
+        if let (Some(adopted), Some(_)) = (&self.adopted_wals, &links) {
             adopted.set_endpoints(self.endpoints.in_force());
         }
-        self.shards.link(links).await;
-        // The jobs may take seconds, in which no push should go to an endpoint that is gone.
-        if let Some(pushing) = self.pushing.as_mut().filter(|own| own.is_open()) {
+        self.shards.send_endpoints(links).await;
+        // Update the pushes' endpoints first. Applying the jobs may take seconds, during which no
+        // push should go to an endpoint that is gone.
+        if let Some(pushing) = self.pushing.as_mut().filter(|pushing| pushing.is_open()) {
             pushing
-                .reconcile(&config.remote_write, &self.shards, None)
+                .reconcile(&self.routes.file_endpoints, &self.shards, None)
                 .await;
         }
-        self.routes.link(&desired.routes);
+        self.routes.mark_sent(&desired.routes);
         self.discovery.apply(&desired.scrape_configs);
         let targets_max = self.sources.targets_max();
         self.jobs.set_yielding(yielding);
         let changes = self.jobs.apply(&desired.jobs, targets_max, now_ms);
         self.assign(changes).await;
         drop(desired);
-        self.routes.sweep();
+        self.routes.drop_unused();
         Ok(())
     }
 
     pub(super) async fn assign(&mut self, mut changes: Vec<Change>) {
-        // The next run must learn whether the jobs have changed while it was down.
+        // Tell aggregation about settings that have just taken effect. It saves them, so that the
+        // next run can tell whether the jobs changed while the process was down.
         if let Some(in_force) = self.jobs.take_settings_after_wait() {
-            (self
-                .aggregation
-                .apply(self.endpoints.in_force(), &in_force, clock::now_ms()))
-            .await;
+            self.aggregation
+                .apply(self.endpoints.in_force(), &in_force, clock::now_ms())
+                .await;
         }
         if let Some(clustering) = &self.clustering {
             self.aggregation.set_takeovers(|| clustering.takeovers());
-            clustering.expect(&mut changes, &self.jobs).await;
+            clustering.note_assignments(&mut changes, &self.jobs).await;
         }
         if changes.is_empty() {
             return;
@@ -204,15 +215,16 @@ impl Control {
         let at_once = QUEUED_MAX * self.shards.len();
         for (sent, (shard, targets)) in Shards::messages(changes).into_iter().enumerate() {
             if sent > 0 && sent % at_once == 0 {
-                self.answer_until(self.shards.have_room()).await;
+                self.respond_until(self.shards.wait_for_capacity()).await;
             }
-            if let Some(drained) = self.shards.if_nearly_full(shard) {
-                self.answer_until(drained).await;
+            if let Some(drained) = self.shards.wait_if_nearly_full(shard) {
+                self.respond_until(drained).await;
             }
             self.shards.assign(shard, targets).await;
         }
         if !self.jobs.is_unfinished() {
-            (self.shards).warn_if_out_of_files(self.jobs.active_count() as u64);
+            self.shards
+                .warn_if_out_of_files(self.jobs.active_count() as u64);
         }
     }
 }

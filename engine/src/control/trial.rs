@@ -4,8 +4,8 @@
 //! shards' messages, except HTTP and the store's I/O. The measurement of a membership change covers
 //! the control loop's work when the change is agreed and when it takes effect.
 
-use super::desired::{Desired, Routes};
-use super::jobs::{Change, Jobs, Origin, Update};
+use super::desired::{DesiredJobs, Routes};
+use super::jobs::{Change, DiscoveryUpdate, Jobs, Origin};
 use super::shards::merged;
 use ringscrape_api::cluster::moves::MoveLog;
 use ringscrape_api::configs::trial::{self, Requests};
@@ -26,12 +26,12 @@ use std::time::{Duration, Instant};
 use tokio::runtime::Runtime;
 use tokio::sync::mpsc;
 
-const FILE: &str = "scraping_service: {enabled: true, kvstore: {store: local}}
+const CONFIG_TEXT: &str = "scraping_service: {enabled: true, kvstore: {store: local}}
 remote_write: [{url: 'http://receiver/'}]
 ";
 const SHARDS: usize = 4;
 /// The time between agreeing on a membership change and its taking effect.
-const AHEAD_MS: i64 = 700;
+const CHANGE_DELAY_MS: i64 = 700;
 /// The number of tenants; each has its own endpoint.
 const TENANTS: usize = 100;
 
@@ -75,7 +75,7 @@ impl ConfigTrial {
                 })],
                 complete: true,
             };
-            let update = Update::new(update, Origin::default());
+            let update = DiscoveryUpdate::new(update, Origin::default());
             trial.jobs.update(update, trial.now_ms);
         }
         trial.reshard(nodes);
@@ -88,7 +88,8 @@ impl ConfigTrial {
     /// Only on a bug: the built-in configuration is invalid, or the runtime cannot be built.
     #[allow(clippy::expect_used)]
     pub fn stored(configs: usize) -> Self {
-        let config = Config::parse(Path::new("/r.yml"), FILE, &|_| None).expect("BUG: bad FILE");
+        let config =
+            Config::parse(Path::new("/r.yml"), CONFIG_TEXT, &|_| None).expect("BUG: bad FILE");
         let settings = config
             .scraping_service
             .clone()
@@ -127,12 +128,12 @@ impl ConfigTrial {
         let _entered = self.runtime.enter();
         self.now_ms += 1;
         self.catalog.take(&self.configs);
-        let desired = Desired::of(&self.config, Some(&self.catalog), &mut self.routes);
-        self.routes.link(&desired.routes);
+        let desired = DesiredJobs::of_all(&self.config, Some(&self.catalog), &mut self.routes);
+        self.routes.mark_sent(&desired.routes);
         self.discovery.apply(&desired.scrape_configs);
         let changes = self.jobs.apply(&desired.jobs, 0, self.now_ms);
         drop(desired);
-        self.routes.sweep();
+        self.routes.drop_unused();
         changed_targets(self.jobs.finish(changes))
     }
 
@@ -153,15 +154,15 @@ impl ConfigTrial {
             .expect("BUG: an unconditional write failed");
         self.configs = Arc::new(stored);
         let changed = self.catalog.take(&self.configs);
-        let desired = Desired::of_stored(&self.catalog, &changed, &mut self.routes);
+        let desired = DesiredJobs::of_stored(&self.catalog, &changed, &mut self.routes);
         assert!(
-            self.routes.are_linked(&desired.routes),
+            self.routes.are_sent(&desired.routes),
             "BUG: unknown endpoint"
         );
-        desired.rediscover(&changed, &self.jobs, &mut self.discovery);
-        let changes = (self.jobs).apply_stored(&changed, &desired.jobs, self.now_ms);
+        desired.update_discovery(&changed, &self.jobs, &mut self.discovery);
+        let changes = self.jobs.apply_stored(&changed, &desired.jobs, self.now_ms);
         drop(desired);
-        self.routes.sweep();
+        self.routes.drop_unused();
         changed_targets(self.jobs.finish(changes))
     }
 
@@ -181,7 +182,7 @@ impl ConfigTrial {
     pub fn reshard(&mut self, nodes: usize) -> [Duration; 2] {
         let view = view_of(nodes, &self.jobs);
         let before = std::mem::replace(&mut self.view, view.clone());
-        let at_ms = self.now_ms + AHEAD_MS;
+        let at_ms = self.now_ms + CHANGE_DELAY_MS;
         let views = vec![(self.now_ms, before), (at_ms, view)];
         let timeline = Arc::new(Timeline::new("node-0".into(), views));
         [self.now_ms + 1, at_ms + 1].map(|now_ms| {
@@ -189,7 +190,8 @@ impl ConfigTrial {
             let begun = Instant::now();
             let changes = self.jobs.set_timeline(Some(timeline.clone()), now_ms);
             let targets = || self.jobs.targets();
-            (self.moves).observe_among(&timeline, |_, _| false, targets, now_ms);
+            self.moves
+                .observe_among(&timeline, |_, _| false, targets, now_ms);
             std::hint::black_box(merged(changes));
             begun.elapsed()
         })

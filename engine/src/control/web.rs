@@ -1,10 +1,10 @@
 //! Serves the API on the network thread, and passes its queries to the control loop.
 
 use super::shards::Shards;
-use crate::options::Options;
+use crate::options::EngineOptions;
 use crate::server::{self, FiguresNow, Sites};
 use crate::task;
-use ringscrape_api::{ApiOptions, MoreQuery, Pushes, Query, configs, monitoring_router};
+use ringscrape_api::{ControlRequest, Permissions, PushHandler, configs, monitoring_router};
 use ringscrape_gossip::ToGossip;
 use ringscrape_runtime::background::Background;
 use std::sync::Arc;
@@ -14,19 +14,18 @@ use tokio::sync::{mpsc, oneshot};
 /// Capacity of the channel for API queries.
 const QUERIES_MAX: usize = 64;
 const CONTROL_STUCK: &str =
-    "the control loop does not answer, so no change takes effect; restart the process";
+    "the control loop does not respond, so no change takes effect; restart the process";
 const GOSSIP_STUCK: &str =
-    "the gossip loop does not answer, so peers take this node for dead; restart the process";
+    "the gossip loop does not respond, so peers take this node for dead; restart the process";
 
 /// The API's side of the control loop.
 pub(super) struct Web {
     network: Background,
-    queries: mpsc::Sender<Query>,
-    more_queries: mpsc::Sender<MoreQuery>,
+    queries: mpsc::Sender<ControlRequest>,
     gossip: Option<mpsc::WeakSender<ToGossip>>,
     sites: Arc<Sites>,
     config_changes: Arc<configs::Shared>,
-    pub(super) pushes: Option<Arc<Pushes>>,
+    pub(super) pushes: Option<Arc<PushHandler>>,
 }
 
 /// The sockets of the web server.
@@ -36,44 +35,41 @@ pub(crate) struct Listeners {
     pub(crate) monitoring: Option<(TcpListener, Arc<Sites>)>,
 }
 
-/// The queries that wait for an answer.
-pub(super) type Asked = (mpsc::Receiver<Query>, mpsc::Receiver<MoreQuery>);
-
 impl Web {
     pub(super) fn new(
         network: Background,
         sites: Arc<Sites>,
         gossip: Option<mpsc::WeakSender<ToGossip>>,
-        pushes: Option<Arc<Pushes>>,
-    ) -> (Self, Asked) {
-        let (queries, asked) = mpsc::channel(QUERIES_MAX);
-        let (more_queries, asked_more) = mpsc::channel(QUERIES_MAX);
+        pushes: Option<Arc<PushHandler>>,
+    ) -> (Self, mpsc::Receiver<ControlRequest>) {
+        let (queries, received) = mpsc::channel(QUERIES_MAX);
         let web = Self {
             network,
             queries,
-            more_queries,
             gossip,
             sites,
             config_changes: Arc::default(),
             pushes,
         };
-        (web, (asked, asked_more))
+        (web, received)
     }
 
     /// Starts serving. Returns the function that ends it.
     pub(super) fn serve(
         &self,
         listeners: Listeners,
-        options: &Options,
+        options: &EngineOptions,
         shards: &Shards,
     ) -> impl FnOnce() + use<> {
-        let allowed = ApiOptions {
+        let permissions = Permissions {
+            reloads: options.reloads,
+            forgets_nodes: options.forgets_nodes,
             lifecycle: options.lifecycle,
             reads_configs: options.reads_configs,
         };
         let api = ringscrape_api::router_with(
-            (self.queries.clone(), Some(self.more_queries.clone())),
-            (allowed, options.forgets_nodes, options.reloads),
+            self.queries.clone(),
+            permissions,
             self.config_changes.clone(),
             self.sites.clone(),
             shards.inspector(),
@@ -83,17 +79,18 @@ impl Web {
             None => api,
         });
         let _on_network = self.network.enter();
-        let serve = |one| task::spawn(server::serve(one, api.clone(), self.sites.clone()));
+        let serve =
+            |listener| task::spawn(server::serve(listener, api.clone(), self.sites.clone()));
         let followed = task::spawn(self.sites.clone().follow());
         let graphs = task::spawn(shards.inspector().record_history());
         let control = self.queries.downgrade();
-        let ask = move || ping(control.upgrade(), Query::Ready);
-        let watched = task::spawn(shards.inspector().watch_loop(CONTROL_STUCK, ask));
+        let probe = move || ping(control.upgrade(), ControlRequest::Ready);
+        let watched = task::spawn(shards.inspector().watch_loop(CONTROL_STUCK, probe));
         let mut tasks = vec![followed, graphs, watched];
         if let Some(gossip) = self.gossip.clone() {
-            let ask = move || ping(gossip.upgrade(), ToGossip::Status);
+            let probe = move || ping(gossip.upgrade(), ToGossip::Status);
             tasks.push(task::spawn(
-                shards.inspector().watch_loop(GOSSIP_STUCK, ask),
+                shards.inspector().watch_loop(GOSSIP_STUCK, probe),
             ));
         }
         tasks.extend(listeners.api.into_iter().map(serve));
@@ -104,12 +101,12 @@ impl Web {
         move || tasks.iter().for_each(|task| task.abort())
     }
 
-    /// Where other nodes' questions join the API's.
-    pub(super) fn queries(&self) -> &mpsc::Sender<Query> {
+    /// Where other nodes' requests join the API's.
+    pub(super) fn queries(&self) -> &mpsc::Sender<ControlRequest> {
         &self.queries
     }
 
-    pub(super) fn figures(&self) -> FiguresNow {
+    pub(super) fn stats(&self) -> FiguresNow {
         self.sites.figures_now()
     }
 
@@ -119,10 +116,10 @@ impl Web {
     }
 }
 
-/// Waits until a loop has answered a question, or has ended.
-async fn ping<M, T>(mailbox: Option<mpsc::Sender<M>>, question: fn(oneshot::Sender<T>) -> M) {
+/// Waits until a loop has responded to a request, or has ended.
+async fn ping<M, T>(mailbox: Option<mpsc::Sender<M>>, request: fn(oneshot::Sender<T>) -> M) {
     let Some(mailbox) = mailbox else { return };
-    let (answer, answered) = oneshot::channel();
-    let _ = mailbox.send(question(answer)).await;
-    let _ = answered.await;
+    let (reply, response) = oneshot::channel();
+    let _ = mailbox.send(request(reply)).await;
+    let _ = response.await;
 }

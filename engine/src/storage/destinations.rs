@@ -1,17 +1,17 @@
 //! Keeps `destinations.json`, by which the next run recognises endpoints that have changed.
 
 use super::{read_json, write_synced};
-use ringscrape_config::{Destination, Endpoint};
+use ringscrape_config::{Destination, EndpointConfig};
 use ringscrape_wal::cursor::orphans::remedy;
 use std::path::Path;
 use std::sync::Arc;
 use tracing::warn;
 
 const FILE: &str = "destinations.json";
-/// The file has hashes of credentials.
+/// Only the owner may read the file, because it has hashes of credentials.
 const MODE: u32 = 0o600;
 
-/// What an adopted log has instead of the file.
+/// The part of an adopted WAL's manifest that replaces `destinations.json`.
 #[derive(Default, serde::Deserialize)]
 struct Manifest {
     #[serde(default)]
@@ -23,17 +23,20 @@ pub(crate) fn read(storage_path: &Path) -> Vec<Destination> {
     read_json(&storage_path.join(FILE))
 }
 
-/// Lets `endpoints` continue those that last used the storage directory, and returns the file's new
-/// content. Blocks on the disk.
-pub(crate) fn resume(storage_path: &Path, endpoints: &mut [Arc<Endpoint>]) -> Vec<Destination> {
+/// Lets `endpoints` take over the backlogs of the matching endpoints that last used the storage
+/// directory, and returns the file's new content. Blocks on the disk.
+pub(crate) fn resume(
+    storage_path: &Path,
+    endpoints: &mut [Arc<EndpointConfig>],
+) -> Vec<Destination> {
     let mut before = read(storage_path);
     if before.is_empty() {
         before = read_json::<Manifest>(&storage_path.join("manifest.json")).destinations;
     }
-    let known = Destination::remember(&before, endpoints);
+    let known = Destination::assign_and_remember(&before, endpoints);
     let ended = known
         .iter()
-        .filter(|it| it.is_ended() && !before.contains(it));
+        .filter(|destination| destination.is_ended() && !before.contains(destination));
     for endpoint in ended.map(Destination::identity) {
         warn!(
             endpoint,

@@ -1,14 +1,14 @@
-//! Watches the storage folder. If it is deleted or replaced, locks it again and writes its files
-//! anew from handles that were opened before.
+//! Watches the storage folder. If it is deleted or replaced, locks it again and restores its files
+//! from handles that were opened before.
 //!
-//! Each shard does the same for its own log, because it is writing to it. It learns from here when
-//! to look.
+//! Each shard does the same for its own WAL, because it is writing to it. The count of thorough
+//! checks made here tells the shards when to check.
 
 use super::{Storage, StorageError};
 use nix::unistd::{AccessFlags, access};
 use ringscrape_metrics::Exposition;
 use ringscrape_metrics::table::{STORAGE_FAULTS, STORAGE_USABLE, WAL_LOST};
-use ringscrape_shard::internal::{Folder, copy_back, is_at};
+use ringscrape_shard::internal::{StorageFolder, is_same_file, restore_from_handle};
 use ringscrape_store::note_storage_lock;
 use rustix::fs::{AtFlags, CWD, StatxFlags, statx};
 use std::collections::{BTreeMap, VecDeque};
@@ -23,17 +23,18 @@ use std::time::Duration;
 use tracing::{error, warn};
 
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
-/// A change is followed by this many thorough checks: a file that is gone takes two, and a second
-/// change may have left the directory's time as it was.
+/// How many thorough checks follow a change of a directory. A missing file is only given up after
+/// two checks, and a second change may have left the directory's timestamp as it was.
 const THOROUGH_AFTER_CHANGE: u64 = 3;
-/// Without a change, one in this many checks is thorough, for what directories do not show.
+/// Without a change, one in this many checks is thorough, to find problems that the directories'
+/// timestamps do not show.
 const THOROUGH_ONE_IN: u64 = 30;
 /// The state files that are kept open however low the limit on open files is.
 const STATE_FILES_MAX: usize = 12;
 /// Files and directories that are not copied back: they are unfinished, or were set aside.
 const SKIPPED_EXTENSIONS: [&str; 4] = ["new", "part", "partial", "replaced"];
 
-/// A log may keep this many segments open, however many the others have.
+/// The number of segments that a WAL may always keep open, however many the other WALs have.
 const OPEN_SEGMENTS_MIN: usize = 4;
 
 /// The storage folder of a running process.
@@ -42,15 +43,15 @@ pub(crate) struct WatchedFolder {
     path: PathBuf,
     open_files_max: AtomicUsize,
     /// The number of segments in each shard's directory.
-    segments: Mutex<BTreeMap<PathBuf, usize>>,
+    segment_counts: Mutex<BTreeMap<PathBuf, usize>>,
     /// Locked during disk I/O, so only blocking threads take it.
     handles: Mutex<Handles>,
     is_usable: AtomicBool,
     thorough_checks: AtomicU64,
-    deleted: AtomicU64,
-    replaced: AtomicU64,
-    read_only: AtomicU64,
-    log_files: AtomicU64,
+    times_deleted: AtomicU64,
+    times_replaced: AtomicU64,
+    times_read_only: AtomicU64,
+    wal_file_faults: AtomicU64,
     samples_deleted: AtomicU64,
     samples_unwritten: AtomicU64,
 }
@@ -58,16 +59,16 @@ pub(crate) struct WatchedFolder {
 #[derive(Debug)]
 struct Handles {
     lock: File,
-    /// All files except the lock and the shards' logs, by path.
+    /// All files except the lock and the shards' WALs, by path.
     files: BTreeMap<PathBuf, OpenFile>,
-    /// The directories in which those files were looked for, and those of the shards' logs. Empty
+    /// The directories in which those files were looked for, and those of the shards' WALs. Empty
     /// if any of them or of the files could not be read, so that the next check tries again.
     dirs: Vec<PathBuf>,
     /// Whether the folder was lost and is not complete again.
     is_lost: bool,
     is_read_only: bool,
     /// The last error that was logged.
-    error: String,
+    last_error: String,
 }
 
 #[derive(Debug)]
@@ -80,8 +81,8 @@ struct OpenFile {
 
 /// What the last checks have seen of the folder's directories.
 #[derive(Debug, Default)]
-struct Seen {
-    /// Empty if one of them could not be looked at.
+struct CheckHistory {
+    /// The state of each directory; empty if any of them could not be read.
     dirs: Vec<DirState>,
     unchanged_checks: u64,
 }
@@ -90,8 +91,8 @@ struct Seen {
 type DirState = ([u32; 2], u64, (i64, u32));
 
 impl WatchedFolder {
-    /// `open_files_max` bounds the segments that are kept open, for all shards and once more for
-    /// the logs of earlier shard counts and of other nodes.
+    /// Sets how many segments may be kept open. The limit applies once to all shards together, and
+    /// once more to the WALs of earlier shard counts and of other nodes.
     pub(crate) fn set_open_files_max(&self, open_files_max: usize) {
         self.open_files_max.store(open_files_max, Relaxed);
     }
@@ -101,21 +102,21 @@ impl WatchedFolder {
         Arc::new(Self {
             path: storage.path,
             open_files_max: AtomicUsize::new(0),
-            segments: Mutex::default(),
+            segment_counts: Mutex::default(),
             handles: Mutex::new(Handles {
                 lock: storage.lock,
                 files: BTreeMap::new(),
                 dirs: Vec::new(),
                 is_lost: false,
                 is_read_only: false,
-                error: String::new(),
+                last_error: String::new(),
             }),
             is_usable: AtomicBool::new(true),
             thorough_checks: AtomicU64::new(0),
-            deleted: AtomicU64::new(0),
-            replaced: AtomicU64::new(0),
-            read_only: AtomicU64::new(0),
-            log_files: AtomicU64::new(0),
+            times_deleted: AtomicU64::new(0),
+            times_replaced: AtomicU64::new(0),
+            times_read_only: AtomicU64::new(0),
+            wal_file_faults: AtomicU64::new(0),
             samples_deleted: AtomicU64::new(0),
             samples_unwritten: AtomicU64::new(0),
         })
@@ -125,7 +126,7 @@ impl WatchedFolder {
     pub(crate) fn watch(self: &Arc<Self>) -> io::Result<()> {
         let folder = Arc::downgrade(self);
         let watch = move || {
-            let mut seen = Seen::default();
+            let mut seen = CheckHistory::default();
             loop {
                 std::thread::sleep(CHECK_INTERVAL);
                 let Some(folder) = folder.upgrade() else {
@@ -138,8 +139,8 @@ impl WatchedFolder {
         thread.spawn(watch).map(drop)
     }
 
-    /// Checks the folder thoroughly, unless it is in order and its directories are as before.
-    fn check_if_changed(&self, seen: &mut Seen) {
+    /// Checks the folder thoroughly, unless it is usable and its directories are unchanged.
+    fn check_if_changed(&self, seen: &mut CheckHistory) {
         let dirs = {
             let handles = self.handles.lock().unwrap_or_else(PoisonError::into_inner);
             let states = handles.dirs.iter().map(|dir| state_of(dir));
@@ -167,10 +168,10 @@ impl WatchedFolder {
 
     pub(crate) fn write_metrics(&self, out: &mut Exposition) {
         for (metric, cause, count) in [
-            (&STORAGE_FAULTS, "deleted", &self.deleted),
-            (&STORAGE_FAULTS, "replaced", &self.replaced),
-            (&STORAGE_FAULTS, "read_only", &self.read_only),
-            (&STORAGE_FAULTS, "log_files", &self.log_files),
+            (&STORAGE_FAULTS, "deleted", &self.times_deleted),
+            (&STORAGE_FAULTS, "replaced", &self.times_replaced),
+            (&STORAGE_FAULTS, "read_only", &self.times_read_only),
+            (&STORAGE_FAULTS, "log_files", &self.wal_file_faults),
             (&WAL_LOST, "deleted", &self.samples_deleted),
         ] {
             out.sample(metric, &[("cause", cause)], count.load(Relaxed) as f64);
@@ -181,7 +182,7 @@ impl WatchedFolder {
     fn check(&self, handles: &mut Handles) -> Result<(), StorageError> {
         let path = self.path.display();
         if !handles.is_lost
-            && let Some((count, what)) = self.loss(handles)
+            && let Some((count, what)) = self.detect_loss(handles)
         {
             handles.is_lost = true;
             count.fetch_add(1, Relaxed);
@@ -193,11 +194,11 @@ impl WatchedFolder {
             warn!(%path, "the storage folder is locked again and has its state files");
         }
         self.open_files(handles);
-        let refusal = refusal_to_write(&self.path);
+        let refusal = write_error(&self.path);
         let was_read_only = std::mem::replace(&mut handles.is_read_only, refusal.is_some());
         match refusal {
             Some(error) if !was_read_only => {
-                self.read_only.fetch_add(1, Relaxed);
+                self.times_read_only.fetch_add(1, Relaxed);
                 error!(
                     %path, %error,
                     "the storage folder has turned read-only; make it writable before a restart"
@@ -209,23 +210,25 @@ impl WatchedFolder {
         Ok(())
     }
 
-    /// If the folder is no longer the one that was locked: the counter and the word for that.
-    fn loss(&self, handles: &Handles) -> Option<(&AtomicU64, &'static str)> {
+    /// If the folder is no longer the one that was locked, returns the counter to increment and the
+    /// word for the log message.
+    fn detect_loss(&self, handles: &Handles) -> Option<(&AtomicU64, &'static str)> {
         let lock = self.path.join("lock");
         // These are never deleted while the process runs.
-        let (shards, store) = (self.path.join("wal/shards"), self.path.join("service"));
+        let shards = self.path.join("wal/shards");
+        let store = self.path.join("service");
         let is_gone = |path: &Path| {
             handles.files.keys().any(|file| file.starts_with(path)) && is_missing(path)
         };
-        if lock.exists() && !is_at(&handles.lock, &lock) {
-            return Some((&self.replaced, "replaced"));
+        if lock.exists() && !is_same_file(&handles.lock, &lock) {
+            return Some((&self.times_replaced, "replaced"));
         }
         let is_deleted = is_missing(&lock) || is_gone(&shards) || is_gone(&store);
-        is_deleted.then_some((&self.deleted, "deleted"))
+        is_deleted.then_some((&self.times_deleted, "deleted"))
     }
 
     fn restore(&self, handles: &mut Handles) -> Result<(), StorageError> {
-        if !is_at(&handles.lock, &self.path.join("lock")) {
+        if !is_same_file(&handles.lock, &self.path.join("lock")) {
             handles.lock = Storage::lock(&self.path)?.lock;
             note_storage_lock(&self.path, &handles.lock);
         }
@@ -245,7 +248,7 @@ impl WatchedFolder {
         handles.dirs = dirs;
         for path in files {
             let file = match before.remove(&path).map(|open| open.file) {
-                Some(file) if is_at(&file, &path) => Some(file),
+                Some(file) if is_same_file(&file, &path) => Some(file),
                 known => {
                     let opened = File::open(&path).inspect_err(|_| handles.dirs.clear());
                     opened.ok().or(known)
@@ -260,17 +263,17 @@ impl WatchedFolder {
     }
 }
 
-impl Folder for WatchedFolder {
+impl StorageFolder for WatchedFolder {
     fn claim(&self) -> io::Result<()> {
         let mut handles = self.handles.lock().unwrap_or_else(PoisonError::into_inner);
         let checked = self.check(&mut handles);
         let is_usable = checked.is_ok() && !handles.is_read_only;
         self.is_usable.store(is_usable, Relaxed);
         let Err(error) = checked else {
-            handles.error.clear();
+            handles.last_error.clear();
             return Ok(());
         };
-        if std::mem::replace(&mut handles.error, error.to_string()) != handles.error {
+        if std::mem::replace(&mut handles.last_error, error.to_string()) != handles.last_error {
             error!(%error, "cannot write the storage folder anew; trying again every second");
         }
         let kind = match &error {
@@ -285,14 +288,17 @@ impl Folder for WatchedFolder {
     }
 
     fn open_files_max(&self, dir: &Path, segments: usize) -> usize {
-        let mut all = self.segments.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut all = self
+            .segment_counts
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner);
         all.insert(dir.to_owned(), segments);
         let total = all.values().sum::<usize>().max(1);
         (self.open_files_max.load(Relaxed) * segments / total).max(OPEN_SEGMENTS_MIN)
     }
 
     fn count_fault(&self) {
-        self.log_files.fetch_add(1, Relaxed);
+        self.wal_file_faults.fetch_add(1, Relaxed);
     }
 
     fn count_deleted(&self, samples: u64) {
@@ -305,14 +311,14 @@ impl Folder for WatchedFolder {
 }
 
 fn state_of(dir: &Path) -> Option<DirState> {
-    // Without the flag, NFS answers from its cache.
+    // Without `STATX_FORCE_SYNC`, NFS responds from its cache.
     let wanted = StatxFlags::INO | StatxFlags::CTIME;
     let of = statx(CWD, dir, AtFlags::STATX_FORCE_SYNC, wanted).ok()?;
     let changed = (of.stx_ctime.tv_sec, of.stx_ctime.tv_nsec);
     Some(([of.stx_dev_major, of.stx_dev_minor], of.stx_ino, changed))
 }
 
-/// Whether nothing is at `path`. An error such as missing permission leaves that open.
+/// Whether `path` certainly does not exist. Other errors, such as a missing permission, give false.
 fn is_missing(path: &Path) -> bool {
     let kind = fs::metadata(path).err().map(|error| error.kind());
     matches!(kind, Some(ErrorKind::NotFound | ErrorKind::NotADirectory))
@@ -322,8 +328,8 @@ fn is_missing(path: &Path) -> bool {
 fn restore_file(file: &File, path: &Path) -> io::Result<()> {
     let own = file.metadata()?;
     let is_kept = match path.ends_with("wal/shards") {
-        // Another shard count would make the next start misread the logs.
-        true => is_at(file, path),
+        // Another shard count would make the next start misread the WALs.
+        true => is_same_file(file, path),
         false => fs::metadata(path).is_ok_and(|found| found.modified().ok() >= own.modified().ok()),
     };
     let Some(dir) = path.parent().filter(|_| !is_kept) else {
@@ -336,21 +342,24 @@ fn restore_file(file: &File, path: &Path) -> io::Result<()> {
         0o777
     };
     DirBuilder::new().recursive(true).mode(mode).create(dir)?;
-    copy_back(file, path)?;
+    restore_from_handle(file, path)?;
     File::open(dir)?.sync_all()
 }
 
-/// Up to `count_max` files of the folder that this watch copies back, those near the top first,
-/// and the directories to watch, unless one could not be read or was not reached.
+/// Returns up to `count_max` files of the folder to keep open for restoring, those near the top
+/// first, and the directories to watch. The list of directories is empty if any could not be read
+/// or was not reached.
 fn list(folder: &Path, count_max: usize) -> (Vec<PathBuf>, Vec<PathBuf>) {
     let wal = folder.join("wal");
     let tops = [folder.to_owned(), folder.join("service"), wal.clone()];
     let mut dirs = VecDeque::from(tops);
     dirs.push_back(folder.join("adopted"));
-    let (mut files, mut read, mut has_failed) = (Vec::new(), Vec::new(), false);
+    let mut files = Vec::new();
+    let mut read = Vec::new();
+    let mut has_failed = false;
     while let Some(dir) = dirs.pop_front().filter(|_| files.len() < count_max) {
         let entries = fs::read_dir(&dir);
-        // Making a missing directory changes its parent.
+        // A missing directory need not be watched, because creating it changes its parent.
         let is_absent = matches!(&entries, Err(error) if error.kind() == ErrorKind::NotFound);
         if !is_absent || dir == folder {
             read.push(dir.clone());
@@ -361,7 +370,8 @@ fn list(folder: &Path, count_max: usize) -> (Vec<PathBuf>, Vec<PathBuf>) {
                 has_failed = true;
                 continue;
             };
-            let (path, name) = (entry.path(), entry.file_name());
+            let path = entry.path();
+            let name = entry.file_name();
             if dir == wal && name.as_encoded_bytes().starts_with(b"shard-") {
                 read.push(path);
                 continue;
@@ -386,8 +396,8 @@ fn list(folder: &Path, count_max: usize) -> (Vec<PathBuf>, Vec<PathBuf>) {
     (files, if has_failed { Vec::new() } else { read })
 }
 
-/// Why no file can be made in `folder`, unless it is for lack of space.
-fn refusal_to_write(folder: &Path) -> Option<io::Error> {
+/// The error that prevents creating a file in `folder`, if it is read-only or permission is denied.
+fn write_error(folder: &Path) -> Option<io::Error> {
     access(folder, AccessFlags::W_OK).err()?;
     // `access` ignores the capabilities of a process that is not root's, so try it.
     let trial = folder.join("trial.new");

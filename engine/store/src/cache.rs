@@ -3,9 +3,9 @@
 //!
 //! The file is replaced at most once a second, so after a crash it may lack the latest changes.
 
-use super::frames::{self, End, MAGIC};
+use super::frames::{self, FileEnd, MAGIC};
 use super::record::Batch;
-use super::{Configs, StoreState, files, log};
+use super::{Configs, StoreState, batch_file, files};
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
@@ -13,7 +13,7 @@ use tokio::sync::watch;
 use tracing::{error, warn};
 
 /// The pause between two writes of the cache file.
-const PAUSE: Duration = Duration::from_secs(1);
+const WRITE_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The cache file of one store.
 #[derive(Debug, Clone)]
@@ -43,7 +43,7 @@ impl Cache {
 
     fn decode(&self, bytes: &[u8]) -> Result<Option<Arc<Configs>>, String> {
         let frames = frames::read(bytes)?;
-        let (&[store, batch], End::Whole) = (&frames.payloads[..], frames.end) else {
+        let (&[store, batch], FileEnd::Whole) = (&frames.payloads[..], frames.end) else {
             return Err("the file is incomplete".to_owned());
         };
         if store != self.store.as_bytes() {
@@ -55,7 +55,7 @@ impl Cache {
             return Ok(None);
         }
         let mut configs = Configs::default();
-        log::decode::<Batch>(batch)?.add_to(&mut configs);
+        batch_file::decode::<Batch>(batch)?.add_to(&mut configs);
         Ok(Some(Arc::new(configs)))
     }
 
@@ -63,7 +63,7 @@ impl Cache {
     fn save(&self, configs: &Configs) -> Result<(), String> {
         let mut bytes = Vec::new();
         frames::push(&mut bytes, self.store.as_bytes());
-        frames::push(&mut bytes, &log::encode(&Batch::of_all(configs))?);
+        frames::push(&mut bytes, &batch_file::encode(&Batch::of_all(configs))?);
         let folder = self.path.parent().map(files::create_folder);
         let created = folder.unwrap_or(Ok(()));
         let replaced = created.and_then(|()| files::replace(&self.path, &[&MAGIC, &bytes]));
@@ -71,7 +71,7 @@ impl Cache {
     }
 
     /// Saves each new state until the store stops. `saved` is what the file holds now.
-    pub(super) async fn follow(
+    pub(super) async fn save_changes(
         self,
         mut saved: Option<Arc<Configs>>,
         mut state: watch::Receiver<StoreState>,
@@ -79,7 +79,8 @@ impl Cache {
         loop {
             let configs = state.borrow_and_update().configs.clone();
             if saved.as_ref() != Some(&configs) {
-                let (this, to_save) = (self.clone(), configs.clone());
+                let this = self.clone();
+                let to_save = configs.clone();
                 let saving = ringscrape_runtime::task::blocking(move || this.save(&to_save));
                 match saving.await {
                     Ok(Ok(())) => saved = Some(configs),
@@ -90,7 +91,7 @@ impl Cache {
                     // The process is stopping.
                     Err(_) => return,
                 }
-                tokio::time::sleep(PAUSE).await;
+                tokio::time::sleep(WRITE_INTERVAL).await;
             }
             if state.changed().await.is_err() {
                 return;
@@ -139,7 +140,7 @@ mod tests {
         let folder = tempfile::tempdir().unwrap();
         let cache = Cache::new(folder.path().join("last"), "one".to_owned());
         let (sender, receiver) = watch::channel(StoreState::default());
-        let following = tokio::spawn(cache.clone().follow(None, receiver));
+        let following = tokio::spawn(cache.clone().save_changes(None, receiver));
         sender.send_modify(|state| state.configs = configs(&["a"]));
         while cache.load() != Some(configs(&["a"])) {
             tokio::time::sleep(Duration::from_millis(5)).await;

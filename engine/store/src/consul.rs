@@ -6,7 +6,8 @@
 use crate::kv::http::Endpoint;
 use crate::kv::keys::Keys;
 use crate::kv::protocol::{
-    Boxed, Check, Failure, Limits, Listing, Observer, Operation, Reply, Retry, Server, Versioned,
+    Boxed, Check, Failure, Limits, Listing, Observer, Operation, Reply, Retry, Server,
+    VersionedValue,
 };
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
@@ -25,7 +26,7 @@ const LIMITS: Limits = Limits {
     change_bytes: 380_000,
 };
 /// How long Consul holds a blocking query open while nothing changes.
-const WAIT: Duration = Duration::from_secs(5);
+const BLOCKING_QUERY_WAIT: Duration = Duration::from_secs(5);
 /// The pause between watch queries. Each change makes a node list all keys, so the pause lets one
 /// listing cover a burst of changes.
 const WATCH_PAUSE: Duration = Duration::from_millis(200);
@@ -41,7 +42,7 @@ pub(super) struct Consul {
     timeout: Duration,
 }
 
-struct Answer {
+struct ConsulResponse {
     /// The value of the header `X-Consul-Index`; responses to transactions do not have it.
     index: Option<u64>,
     json: Value,
@@ -73,8 +74,11 @@ impl Consul {
         if let Ok(mut path) = request.url.path_segments_mut() {
             path.extend(key.split('/'));
         }
-        let answer = self.call(request, Retry::Always, limit).await?;
-        Ok((answer.index.ok_or_else(|| self.not_consul())?, answer.json))
+        let response = self.call(request, Retry::Always, limit).await?;
+        Ok((
+            response.index.ok_or_else(|| self.not_consul_error())?,
+            response.json,
+        ))
     }
 
     /// Runs a transaction whose first `checks` steps are conditions. Returns `None` if one of them
@@ -89,8 +93,8 @@ impl Consul {
         let mut request = self.request("/v1/txn?consistent")?;
         request.method = http::Method::PUT;
         request.body = steps.to_string().into();
-        let answer = self.call(request, retry, self.timeout).await?.json;
-        let errors = items(&answer["Errors"]);
+        let response = self.call(request, retry, self.timeout).await?.json;
+        let errors = items(&response["Errors"]);
         for error in errors {
             let what = error["What"].as_str().unwrap_or_default();
             let is_check = error["OpIndex"]
@@ -100,7 +104,11 @@ impl Consul {
                 return Err(Failure::Refused(self.quoted(what)));
             }
         }
-        let results = items(answer.get("Results").ok_or_else(|| self.not_consul())?);
+        let results = items(
+            response
+                .get("Results")
+                .ok_or_else(|| self.not_consul_error())?,
+        );
         Ok(errors
             .is_empty()
             .then(|| results.iter().map(|result| result["KV"].clone()).collect()))
@@ -111,7 +119,7 @@ impl Consul {
         request: Request,
         retry: Retry,
         limit: Duration,
-    ) -> Result<Answer, Failure> {
+    ) -> Result<ConsulResponse, Failure> {
         let attempts = async {
             let mut attempt = 1;
             loop {
@@ -124,11 +132,16 @@ impl Consul {
                 sleep(RETRY_PAUSE).await;
             }
         };
-        let late = |_| Failure::Lost(self.endpoint.named(&format!("no answer within {limit:?}")));
+        let late = |_| {
+            Failure::OutcomeUnknown(
+                self.endpoint
+                    .with_url(&format!("no response within {limit:?}")),
+            )
+        };
         timeout(limit, attempts).await.map_err(late)?
     }
 
-    async fn call_once(&self, request: Request) -> Result<Answer, Failure> {
+    async fn call_once(&self, request: Request) -> Result<ConsulResponse, Failure> {
         let mut response = self.endpoint.send(request).await?;
         let body = self.endpoint.body(&mut response).await?;
         let index = response
@@ -143,7 +156,7 @@ impl Consul {
         };
         let json = match status {
             // Status 409 means that the transaction was rolled back.
-            200 | 409 => serde_json::from_slice(&body).map_err(|_| self.not_consul())?,
+            200 | 409 => serde_json::from_slice(&body).map_err(|_| self.not_consul_error())?,
             404 => Value::Null,
             403 => {
                 return Err(Failure::Refused(
@@ -151,10 +164,10 @@ impl Consul {
                 ));
             }
             429 => return Err(Failure::Unreachable(text())),
-            500.. => return Err(Failure::Lost(text())),
+            500.. => return Err(Failure::OutcomeUnknown(text())),
             _ => return Err(Failure::Refused(text())),
         };
-        Ok(Answer { index, json })
+        Ok(ConsulResponse { index, json })
     }
 
     fn quoted(&self, text: &str) -> String {
@@ -162,34 +175,42 @@ impl Consul {
             text.replace(token.expose(), HIDDEN)
         });
         let text: String = text.trim().chars().take(QUOTED_CHARS_MAX).collect();
-        self.endpoint.named(&text)
+        self.endpoint.with_url(&text)
     }
 
-    fn not_consul(&self) -> Failure {
-        Failure::Lost(
+    fn not_consul_error(&self) -> Failure {
+        Failure::OutcomeUnknown(
             self.endpoint
-                .named("the response is not from Consul's HTTP API"),
+                .with_url("the response is not from Consul's HTTP API"),
         )
     }
 
-    fn versioned(&self, entry: &Value) -> Result<Versioned, Failure> {
+    fn versioned(&self, entry: &Value) -> Result<VersionedValue, Failure> {
         let value = STANDARD.decode(entry["Value"].as_str().unwrap_or_default());
-        Ok(Versioned {
-            value: value.map_err(|_| self.not_consul())?,
+        Ok(VersionedValue {
+            value: value.map_err(|_| self.not_consul_error())?,
             revision: entry["ModifyIndex"]
                 .as_u64()
-                .ok_or_else(|| self.not_consul())?,
+                .ok_or_else(|| self.not_consul_error())?,
         })
     }
 
     /// Reports each change until a request fails.
-    async fn follow(&self, observer: &Observer) -> Result<Infallible, Failure> {
+    async fn watch_changes(&self, observer: &Observer) -> Result<Infallible, Failure> {
         let mut seen = None;
         loop {
             // Ask for keys only, because a blocking query returns its full result even on timeout.
-            let query = format!("keys&wait={}s&index={}", WAIT.as_secs(), seen.unwrap_or(0));
+            let query = format!(
+                "keys&wait={}s&index={}",
+                BLOCKING_QUERY_WAIT.as_secs(),
+                seen.unwrap_or(0)
+            );
             let (index, keys) = self
-                .read(&self.keys.prefix, &query, self.timeout + WAIT)
+                .read(
+                    &self.keys.prefix,
+                    &query,
+                    self.timeout + BLOCKING_QUERY_WAIT,
+                )
                 .await?;
             let is_changed = seen.replace(index) != Some(index);
             if items(&keys).contains(&self.keys.pending().into()) {
@@ -236,7 +257,7 @@ impl Server for Consul {
         })
     }
 
-    fn get<'a>(&'a self, keys: &'a [String]) -> Reply<'a, (u64, Vec<Option<Versioned>>)> {
+    fn get<'a>(&'a self, keys: &'a [String]) -> Reply<'a, (u64, Vec<Option<VersionedValue>>)> {
         // Use Consul's `get-tree` operation, because `get` fails the transaction on a missing key.
         // Also read the key named `changed`: every write by a node updates it, so its index is the
         // store's revision.
@@ -272,7 +293,7 @@ impl Server for Consul {
     fn watch<'a>(&'a self, observer: &'a Observer) -> Boxed<'a, ()> {
         Box::pin(async {
             loop {
-                let Err(failure) = self.follow(observer).await;
+                let Err(failure) = self.watch_changes(observer).await;
                 observer.disconnected(failure.to_string());
                 sleep(RETRY_PAUSE).await;
             }

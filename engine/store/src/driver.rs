@@ -4,8 +4,8 @@
 //! channel.
 
 use super::cache::Cache;
-use super::figures::{Operation, StoreCounters};
 use super::plan::changes_nothing;
+use super::stats::{Operation, StoreCounters};
 use super::{Applied, Change, Configs, Request, StoreError, StoreHandle, StoreState};
 use ringscrape_runtime::task;
 use std::sync::Arc;
@@ -48,7 +48,7 @@ pub(super) struct Publisher {
 impl Publisher {
     pub(super) fn new() -> Self {
         let state = StoreState {
-            last_error: "the store has not answered yet".to_owned(),
+            last_error: "the store has not responded yet".to_owned(),
             ..StoreState::default()
         };
         Self {
@@ -62,7 +62,7 @@ impl Publisher {
     }
 
     /// Publishes the configurations that were loaded from disk at startup.
-    pub(super) fn last_known(&self, configs: Arc<Configs>) {
+    pub(super) fn publish_cached(&self, configs: Arc<Configs>) {
         self.counters.set_from_disk(*configs != Configs::default());
         self.state.send_modify(|state| state.configs = configs);
     }
@@ -71,7 +71,7 @@ impl Publisher {
     ///
     /// If the store is now empty and its revision has gone down, it has lost its data. The last
     /// known configurations then stay in use until something is stored again.
-    pub(super) fn configs(&self, configs: Arc<Configs>) {
+    pub(super) fn publish_configs(&self, configs: Arc<Configs>) {
         self.state.send_if_modified(|state| {
             let known = state.configs.by_name.len();
             let is_wiped = configs.by_name.is_empty()
@@ -85,7 +85,7 @@ impl Publisher {
                 );
                 return set_error(state, error);
             }
-            self.counters.succeeded();
+            self.counters.record_success();
             self.counters.set_from_disk(false);
             let is_changed = !state.is_connected || state.configs != configs;
             if !state.is_connected {
@@ -129,7 +129,7 @@ impl Publisher {
     }
 
     /// Marks the store as disconnected, and keeps its last known content.
-    pub(super) fn lost(&self, reason: String) {
+    pub(super) fn mark_disconnected(&self, reason: String) {
         self.state
             .send_if_modified(|state| set_error(state, reason));
     }
@@ -164,19 +164,15 @@ pub(super) fn start<B: Backend>(
                 revision = configs.revision,
                 "using cached configurations until the store responds"
             );
-            publisher.last_known(configs);
+            publisher.publish_cached(configs);
         }
-        task::spawn(cache.follow(saved, publisher.state()));
+        task::spawn(cache.save_changes(saved, publisher.state()));
     }
-    let (requests, questions) = mpsc::channel(REQUESTS_MAX);
-    let (state, counters) = (publisher.state(), publisher.counters);
+    let (requests, queries) = mpsc::channel(REQUESTS_MAX);
+    let state = publisher.state();
+    let counters = publisher.counters;
     let kind = backend.kind();
-    let running = run(
-        Arc::new(backend),
-        state.clone(),
-        counters.clone(),
-        questions,
-    );
+    let running = run(Arc::new(backend), state.clone(), counters.clone(), queries);
     task::spawn(running);
     StoreHandle {
         requests,
@@ -190,7 +186,7 @@ async fn run(
     backend: Arc<impl Backend>,
     state: watch::Receiver<StoreState>,
     counters: Arc<StoreCounters>,
-    mut questions: mpsc::Receiver<Request>,
+    mut requests: mpsc::Receiver<Request>,
 ) {
     let watching = {
         let backend = backend.clone();
@@ -198,25 +194,27 @@ async fn run(
     };
     let permits = Arc::new(Semaphore::new(REQUESTS_AT_ONCE));
     while let Ok(permit) = permits.clone().acquire_owned().await {
-        let Some(request) = questions.recv().await else {
+        let Some(request) = requests.recv().await else {
             break;
         };
-        let (backend, state, counters) = (backend.clone(), state.clone(), counters.clone());
+        let backend = backend.clone();
+        let state = state.clone();
+        let counters = counters.clone();
         task::spawn(async move {
             // A send fails only if the caller has stopped waiting.
             match request {
                 Request::Apply { changes, answer } => {
                     let applied = backend.apply(changes).await;
-                    counters.answered(Operation::Apply, &applied);
+                    counters.count_request(Operation::Apply, &applied);
                     if let Ok(applied) = &applied {
                         await_published(applied, state).await;
                     }
                     let _ = answer.send(applied);
                 }
-                Request::Read(answer) => {
+                Request::Read(reply) => {
                     let read = backend.read().await;
-                    counters.answered(Operation::Read, &read);
-                    let _ = answer.send(read);
+                    counters.count_request(Operation::Read, &read);
+                    let _ = reply.send(read);
                 }
             }
             drop(permit);

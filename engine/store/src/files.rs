@@ -34,7 +34,8 @@ pub(super) fn replace_keeping(path: &Path, parts: &[&[u8]], keeps_old: bool) -> 
     }
     file.sync_all()?;
     if keeps_old {
-        let (mut aside, mut number) = (path.with_added_extension("replaced"), 1);
+        let mut aside = path.with_added_extension("replaced");
+        let mut number = 1;
         while aside.exists() {
             number += 1;
             aside = path.with_added_extension(format!("{number}.replaced"));
@@ -57,15 +58,15 @@ pub(super) fn is_at(file: &File, path: &Path) -> bool {
 /// Whether `path` holds something else than the open file or a copy of it.
 pub(super) fn is_foreign(own: Option<&File>, path: &Path) -> bool {
     let len = std::fs::metadata(path).map_or(0, |found| found.len());
-    let is_copy = |own: &File| -> io::Result<bool> {
-        if own.metadata()?.len() != len {
+    let is_copy = |file: &File| -> io::Result<bool> {
+        if file.metadata()?.len() != len {
             return Ok(false);
         }
         let mut bytes = vec![0; len as usize];
-        own.read_exact_at(&mut bytes, 0)?;
+        file.read_exact_at(&mut bytes, 0)?;
         Ok(bytes == std::fs::read(path)?)
     };
-    len > 0 && !own.is_some_and(|own| is_at(own, path) || is_copy(own).unwrap_or(false))
+    len > 0 && !own.is_some_and(|file| is_at(file, path) || is_copy(file).unwrap_or(false))
 }
 
 /// Reads a file. Returns `None` if it does not exist.

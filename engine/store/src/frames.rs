@@ -2,13 +2,13 @@
 //! ones.
 //!
 //! A file begins with [`MAGIC`], whose last byte is the format version. Each frame consists of four
-//! fixed bytes ([`MARK`]), the payload's length, a CRC-32 of length and payload (both little-endian
-//! u32), and the payload.
+//! fixed bytes ([`FRAME_MAGIC`]), the payload's length, a CRC-32 of length and payload (both
+//! little-endian u32), and the payload.
 
 /// The first bytes of each file.
 pub(super) const MAGIC: [u8; 8] = *b"rs-conf\x01";
 /// The first bytes of each frame.
-const MARK: [u8; 4] = [0xc5, 0x1f, 0x9a, 0xe3];
+const FRAME_MAGIC: [u8; 4] = [0xc5, 0x1f, 0x9a, 0xe3];
 const HEADER_BYTES: usize = 12;
 pub(super) const PAYLOAD_BYTES_MAX: usize = 256 << 20;
 
@@ -18,13 +18,13 @@ pub(super) struct Frames<'a> {
     /// The intact payloads, in order.
     pub(super) payloads: Vec<&'a [u8]>,
     /// The length of the intact beginning of the file.
-    pub(super) whole_bytes: usize,
-    pub(super) end: End,
+    pub(super) intact_bytes: usize,
+    pub(super) end: FileEnd,
 }
 
 /// How a file ends.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum End {
+pub(super) enum FileEnd {
     /// The file ends with a complete frame.
     Whole,
     /// The file ends with a partial frame. That write was interrupted, so it was never confirmed.
@@ -39,7 +39,7 @@ pub(super) fn push(bytes: &mut Vec<u8>, payload: &[u8]) {
         "BUG: payload too large for a frame"
     );
     let len = (payload.len() as u32).to_le_bytes();
-    bytes.extend_from_slice(&MARK);
+    bytes.extend_from_slice(&FRAME_MAGIC);
     bytes.extend_from_slice(&len);
     bytes.extend_from_slice(&checksum(&len, payload).to_le_bytes());
     bytes.extend_from_slice(payload);
@@ -50,13 +50,13 @@ pub(super) fn read(bytes: &[u8]) -> Result<Frames<'_>, String> {
     let mut payloads = Vec::new();
     if bytes.len() < MAGIC.len() && MAGIC.starts_with(bytes) {
         let end = if bytes.is_empty() {
-            End::Whole
+            FileEnd::Whole
         } else {
-            End::Torn
+            FileEnd::Torn
         };
         return Ok(Frames {
             payloads,
-            whole_bytes: 0,
+            intact_bytes: 0,
             end,
         });
     }
@@ -76,15 +76,15 @@ pub(super) fn read(bytes: &[u8]) -> Result<Frames<'_>, String> {
         at += HEADER_BYTES + payload.len();
         payloads.push(payload);
     }
-    let whole_bytes = at;
+    let intact_bytes = at;
     let mut end = match at == bytes.len() {
-        true => End::Whole,
-        false => End::Torn,
+        true => FileEnd::Whole,
+        false => FileEnd::Torn,
     };
     while let Some(next) = find_mark(bytes, at) {
         match frame_at(bytes, next) {
             Some(payload) => {
-                end = End::Damaged;
+                end = FileEnd::Damaged;
                 at = next + HEADER_BYTES + payload.len();
                 payloads.push(payload);
             }
@@ -93,21 +93,21 @@ pub(super) fn read(bytes: &[u8]) -> Result<Frames<'_>, String> {
     }
     Ok(Frames {
         payloads,
-        whole_bytes,
+        intact_bytes,
         end,
     })
 }
 
 fn find_mark(bytes: &[u8], from: usize) -> Option<usize> {
     let rest = bytes.get(from..)?;
-    memchr::memmem::find(rest, &MARK).map(|at| from + at)
+    memchr::memmem::find(rest, &FRAME_MAGIC).map(|at| from + at)
 }
 
 fn frame_at(bytes: &[u8], at: usize) -> Option<&[u8]> {
     let rest = bytes.get(at..)?;
     let (header, rest) = rest.split_at_checked(HEADER_BYTES)?;
     let number = |at: usize| u32::from_le_bytes([0, 1, 2, 3].map(|i| header[at + i]));
-    if !header.starts_with(&MARK) {
+    if !header.starts_with(&FRAME_MAGIC) {
         return None;
     }
     let payload = rest.get(..number(4) as usize)?;
@@ -147,7 +147,11 @@ mod tests {
             let count = whole.unwrap_or(0);
             assert_eq!(read.payloads, &payloads[..count], "cut at {cut}");
             let at_frame = cut == 0 || cut == file(&payloads[..count]).len();
-            let end = if at_frame { End::Whole } else { End::Torn };
+            let end = if at_frame {
+                FileEnd::Whole
+            } else {
+                FileEnd::Torn
+            };
             assert_eq!(read.end, end, "cut at {cut}");
         }
     }
@@ -172,8 +176,8 @@ mod tests {
             let read = read(&bytes).unwrap();
             prop_assert_eq!(read.payloads.len(), payloads.len() - 1);
             let is_last = read.payloads == payloads[..payloads.len() - 1];
-            prop_assert!(is_last || read.end == End::Damaged);
-            prop_assert!(read.end != End::Whole && read.whole_bytes <= at);
+            prop_assert!(is_last || read.end == FileEnd::Damaged);
+            prop_assert!(read.end != FileEnd::Whole && read.intact_bytes <= at);
         }
 
         #[test]

@@ -4,33 +4,33 @@
 //! A store is driven by one task on the network thread; everything else holds a [`StoreHandle`].
 //!
 //! `plan` decides what a batch does, and `driver` runs the task. The backends are `local`,
-//! `gossip`, and `kv` on top of `etcd` or `consul`. `record`, `frames`, `files`, `log` and `cache`
-//! keep data on this node's disk.
+//! `gossip`, and `kv` on top of `etcd` or `consul`. `record`, `frames`, `files`, `batch_file` and
+//! `cache` keep data on this node's disk.
 
 #![forbid(unsafe_code)]
 
+mod batch_file;
 mod cache;
 mod consul;
 mod driver;
 mod etcd;
-mod figures;
 mod files;
 mod frames;
 mod gossip;
 mod kv;
 mod local;
 mod lock;
-mod log;
 mod plan;
 mod record;
 mod ring;
+mod stats;
 #[cfg(test)]
 mod testing;
 #[cfg(test)]
 mod tests;
 
-pub use figures::{StoreCounters, StoreFigures};
 pub use gossip::GossipLinks;
+pub use stats::{StoreCounters, StoreFigures};
 #[doc(hidden)]
 pub use {lock::note_storage_lock, ring::Ring};
 
@@ -211,11 +211,11 @@ pub enum Request {
 pub struct StoreState {
     /// The last known content. At the start it comes from this node's disk.
     pub configs: Arc<Configs>,
-    /// Whether the store answers.
+    /// Whether the store responds.
     pub is_connected: bool,
     /// Why the store is not connected.
     pub last_error: String,
-    /// Whether the store cannot answer until a node has joined the cluster. If so, nodes must not
+    /// Whether the store cannot respond until a node has joined the cluster. If so, nodes must not
     /// wait for the store before joining.
     pub is_waiting_for_members: bool,
 }
@@ -239,10 +239,16 @@ impl StoreHandle {
     /// # Errors
     /// See [`StoreError`]. Nothing has changed unless the error is `Unconfirmed`.
     pub async fn apply(&self, changes: Vec<Change>) -> Result<Applied, StoreError> {
-        let (answer, answered) = oneshot::channel();
-        let asked = self.requests.send(Request::Apply { changes, answer }).await;
+        let (reply, response) = oneshot::channel();
+        let asked = self
+            .requests
+            .send(Request::Apply {
+                changes,
+                answer: reply,
+            })
+            .await;
         asked.map_err(|_| stopping())?;
-        answered.await.map_err(|_| stopping())?
+        response.await.map_err(|_| stopping())?
     }
 
     /// Reads the current configurations from the store.
@@ -250,10 +256,10 @@ impl StoreHandle {
     /// # Errors
     /// The store cannot be reached. `state` still has the last known configurations.
     pub async fn read(&self) -> Result<Arc<Configs>, StoreError> {
-        let (answer, answered) = oneshot::channel();
-        let asked = self.requests.send(Request::Read(answer)).await;
+        let (reply, response) = oneshot::channel();
+        let asked = self.requests.send(Request::Read(reply)).await;
         asked.map_err(|_| stopping())?;
-        answered.await.map_err(|_| stopping())?
+        response.await.map_err(|_| stopping())?
     }
 }
 
@@ -304,10 +310,10 @@ pub fn start_in_cluster(
         return Ok(start_local(place));
     }
     let links = links.ok_or("the gossip store needs a cluster (--cluster.enabled)")?;
-    let questions = links
+    let requests = links
         .questions()
         .ok_or("the gossip store is already running")?;
-    let gossip = gossip::Gossip::start(place.file("gossip"), links, questions, publisher.clone());
+    let gossip = gossip::Gossip::start(place.file("gossip"), links, requests, publisher.clone());
     Ok(driver::start(gossip, publisher, None))
 }
 

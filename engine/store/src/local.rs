@@ -2,8 +2,8 @@
 //!
 //! Each batch is on the disk as a whole before it is confirmed.
 
+use super::batch_file::{BatchFile, OpenError};
 use super::driver::{Backend, Publisher};
-use super::log::{Log, OpenError};
 use super::plan::changes_nothing;
 use super::record::Batch;
 use super::{Applied, Change, Configs, StoreError};
@@ -11,39 +11,39 @@ use std::path::PathBuf;
 use std::sync::{Arc, Mutex, PoisonError};
 
 /// The mutex is held during disk I/O, so only blocking threads take it.
-pub(super) struct Local(Arc<Mutex<Inner>>);
+pub(super) struct Local(Arc<Mutex<LocalState>>);
 
-struct Inner {
+struct LocalState {
     path: PathBuf,
     publisher: Publisher,
     /// The open file, or `None` if it cannot be used.
-    log: Option<Log>,
+    file: Option<BatchFile>,
     configs: Arc<Configs>,
 }
 
 impl Local {
     /// Reads the file and publishes what it holds.
     pub(super) fn open(path: PathBuf, publisher: Publisher) -> Self {
-        let mut inner = Inner {
+        let mut inner = LocalState {
             path,
             publisher,
-            log: None,
+            file: None,
             configs: Arc::default(),
         };
         // The error can be ignored here, because it is reported in the published store state.
-        let _ = inner.log();
+        let _ = inner.file();
         Self(Arc::new(Mutex::new(inner)))
     }
 
     /// Opens the file if need be and runs `work`, on a blocking thread.
     async fn with_disk<T: Send + 'static>(
         &self,
-        work: impl FnOnce(&mut Inner) -> Result<T, StoreError> + Send + 'static,
+        work: impl FnOnce(&mut LocalState) -> Result<T, StoreError> + Send + 'static,
     ) -> Result<T, StoreError> {
         let inner = self.0.clone();
         let working = ringscrape_runtime::task::blocking(move || {
             let mut inner = inner.lock().unwrap_or_else(PoisonError::into_inner);
-            inner.log()?;
+            inner.file()?;
             work(&mut inner)
         });
         let stopping = |_| StoreError::Unconfirmed("the process is stopping".to_owned());
@@ -70,27 +70,27 @@ impl Backend for Local {
     }
 }
 
-impl Inner {
+impl LocalState {
     /// Returns the open file, opening and loading it first if necessary.
-    fn log(&mut self) -> Result<&mut Log, StoreError> {
-        if let Some(ref mut log) = self.log {
-            return Ok(log);
+    fn file(&mut self) -> Result<&mut BatchFile, StoreError> {
+        if let Some(ref mut file) = self.file {
+            return Ok(file);
         }
-        let (log, batches) = match Log::open::<Batch>(self.path.clone()) {
-            Ok((log, batches)) => (Ok(log), batches),
+        let (file, batches) = match BatchFile::open::<Batch>(self.path.clone()) {
+            Ok((file, batches)) => (Ok(file), batches),
             Err(OpenError { batches, reason }) => (Err(reason), batches),
         };
         self.configs = Arc::default();
         for batch in batches {
             batch.add_to(Arc::make_mut(&mut self.configs));
         }
-        let log = log.map_err(|reason| {
-            self.publisher.last_known(self.configs.clone());
-            self.publisher.lost(reason.clone());
+        let file = file.map_err(|reason| {
+            self.publisher.publish_cached(self.configs.clone());
+            self.publisher.mark_disconnected(reason.clone());
             StoreError::NotConnected(reason)
         })?;
-        self.publisher.configs(self.configs.clone());
-        Ok(self.log.insert(log))
+        self.publisher.publish_configs(self.configs.clone());
+        Ok(self.file.insert(file))
     }
 
     fn apply(&mut self, changes: &[Change]) -> Result<Applied, StoreError> {
@@ -98,10 +98,10 @@ impl Inner {
         let outcomes = before.plan(changes)?;
         if !changes_nothing(&outcomes) {
             let batch = Batch::of_changes(changes, &outcomes, before.revision + 1);
-            let written = self.log()?.add(&batch, || Batch::of_all(&before));
-            written.inspect_err(|error| self.publisher.lost(error.to_string()))?;
+            let written = self.file()?.add(&batch, || Batch::of_all(&before));
+            written.inspect_err(|error| self.publisher.mark_disconnected(error.to_string()))?;
             batch.add_to(Arc::make_mut(&mut self.configs));
-            self.publisher.configs(self.configs.clone());
+            self.publisher.publish_configs(self.configs.clone());
         }
         let revision = self.configs.revision;
         Ok(Applied { revision, outcomes })

@@ -1,5 +1,5 @@
-//! Knows the lock file of each storage folder that this process watches, so that the store does not
-//! write into a folder that has taken its place and may be another process's.
+//! Remembers the lock file of each storage folder that this process has locked, so that the store
+//! does not write into a replacement folder, which may belong to another process.
 //!
 //! The file alone does not tell who holds its lock: processes in two containers can have one pid.
 
@@ -13,7 +13,7 @@ use std::sync::{Mutex, PoisonError};
 /// The device and inode of the lock file, by storage path.
 static LOCKS: Mutex<BTreeMap<PathBuf, (u64, u64)>> = Mutex::new(BTreeMap::new());
 
-/// Says that this process has locked `storage_path` through `lock`, which it keeps open.
+/// Records that this process has locked `storage_path` through `lock`, which it keeps open.
 pub fn note_storage_lock(storage_path: &Path, lock: &File) {
     if let Ok(own) = lock.metadata() {
         let mut locks = LOCKS.lock().unwrap_or_else(PoisonError::into_inner);
@@ -24,7 +24,9 @@ pub fn note_storage_lock(storage_path: &Path, lock: &File) {
 /// Fails if `path` lies in a storage folder that is no longer the one that was locked.
 pub(super) fn check(path: &Path) -> io::Result<()> {
     let locks = LOCKS.lock().unwrap_or_else(PoisonError::into_inner);
-    let noted = (path.ancestors()).find_map(|folder| Some((folder, *locks.get(folder)?)));
+    let noted = path
+        .ancestors()
+        .find_map(|folder| Some((folder, *locks.get(folder)?)));
     drop(locks);
     let Some((folder, own)) = noted else {
         return Ok(());

@@ -78,12 +78,17 @@ fn outcome(stored: Option<&StoredConfig>, change: &Change) -> Result<Outcome, St
 }
 
 pub(super) fn changes_nothing(outcomes: &[Outcome]) -> bool {
-    outcomes.iter().all(|one| *one == Outcome::Unchanged)
+    outcomes
+        .iter()
+        .all(|outcome| *outcome == Outcome::Unchanged)
 }
 
 impl Configs {
     pub(super) fn plan(&self, changes: &[Change]) -> Result<Vec<Outcome>, StoreError> {
-        plan(|name| self.by_name.get(name).map(|one| &**one), changes)
+        plan(
+            |name| self.by_name.get(name).map(|stored_config| &**stored_config),
+            changes,
+        )
     }
 
     /// Applies a batch in memory, as a store would.
@@ -134,7 +139,8 @@ mod tests {
             (delete("b"), missing.clone()),
             (delete_if("b", Present), missing),
         ] {
-            let (batch, expected) = ([change], expected.map(|outcome| vec![outcome]));
+            let batch = [change];
+            let expected = expected.map(|outcome| vec![outcome]);
             assert_eq!(configs.plan(&batch), expected, "{batch:?}");
         }
         let twice = [delete("a"), put("a", "1")];

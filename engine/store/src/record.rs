@@ -73,6 +73,6 @@ mod tests {
         let outcomes = [Outcome::Created, Outcome::Deleted];
         let batch = Batch::of_changes(&[put("n", "t"), delete("o")], &outcomes, 7);
         let expected = b"\x07\x02\x00\x01n\x01t\x07\x00\x04test\x00\x01\x01o";
-        assert_eq!(crate::log::encode(&batch).unwrap(), expected);
+        assert_eq!(crate::batch_file::encode(&batch).unwrap(), expected);
     }
 }

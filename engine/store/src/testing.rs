@@ -31,13 +31,21 @@ pub(crate) fn delete_if(name: &str, condition: Condition) -> Change {
 }
 
 pub(crate) fn has(name: &str, text: &str) -> impl Fn(&StoreState) -> bool {
-    move |state| state.configs.by_name.get(name).map(|one| &*one.text) == Some(text)
+    move |state| {
+        state
+            .configs
+            .by_name
+            .get(name)
+            .map(|stored_config| &*stored_config.text)
+            == Some(text)
+    }
 }
 
 /// Asserts that the result is this variant of error, with any message.
 #[track_caller]
 pub(crate) fn assert_fails(result: Result<impl Debug, StoreError>, kind: fn(String) -> StoreError) {
-    let (error, expected) = (result.unwrap_err(), kind(String::new()));
+    let error = result.unwrap_err();
+    let expected = kind(String::new());
     assert_eq!(discriminant(&error), discriminant(&expected), "{error:?}");
 }
 

@@ -26,8 +26,13 @@ fn open(kind: StoreKind, folder: &TempDir) -> StoreHandle {
 /// The text of each configuration, by name.
 fn texts(configs: &Configs) -> BTreeMap<String, String> {
     let all = configs.by_name.values();
-    all.map(|one| (one.name.to_string(), one.text.to_string()))
-        .collect()
+    all.map(|stored_config| {
+        (
+            stored_config.name.to_string(),
+            stored_config.text.to_string(),
+        )
+    })
+    .collect()
 }
 
 fn change() -> impl Strategy<Value = Change> {
@@ -73,7 +78,7 @@ impl Model {
                 Condition::None => true,
                 Condition::Absent => before.is_none(),
                 Condition::Present => before.is_some(),
-                Condition::Revision(revision) => before.is_some_and(|one| one.1 == *revision),
+                Condition::Revision(revision) => before.is_some_and(|stored| stored.1 == *revision),
             };
             if !holds || seen.contains(&name) || text.is_none() && before.is_none() {
                 return false;
@@ -101,7 +106,12 @@ impl Model {
         Self {
             revision: configs.revision,
             configs: all
-                .map(|one| (one.name.to_string(), (one.text.to_string(), one.revision)))
+                .map(|stored_config| {
+                    (
+                        stored_config.name.to_string(),
+                        (stored_config.text.to_string(), stored_config.revision),
+                    )
+                })
                 .collect(),
         }
     }
@@ -231,32 +241,32 @@ fn a_store_that_lost_its_data_stops_nothing() {
     let with_one =
         |revision| Arc::new(Configs::new(revision, vec![StoredConfig::new("a", "1", 8)]));
     let empty = |revision| Arc::new(Configs::new(revision, Vec::new()));
-    publisher.configs(with_one(9));
+    publisher.publish_configs(with_one(9));
     assert!(state.borrow().is_connected);
-    publisher.configs(empty(2));
+    publisher.publish_configs(empty(2));
     assert_eq!(state.borrow().configs, with_one(9));
     assert!(state.borrow().last_error.contains("lost its data"));
-    publisher.configs(with_one(3));
+    publisher.publish_configs(with_one(3));
     assert_eq!(state.borrow().configs, with_one(3));
-    publisher.configs(empty(4));
+    publisher.publish_configs(empty(4));
     assert_eq!(state.borrow().configs, empty(4), "emptied by somebody");
 }
 
 #[tokio::test]
-async fn figures_count_requests_and_content() {
+async fn stats_count_requests_and_content() {
     let folder = tempfile::tempdir().unwrap();
     let store = open(StoreKind::Local, &folder);
-    let figures = store.figures();
-    assert_eq!((figures.kind, figures.is_connected), ("local", true));
-    assert!(figures.succeeded_ms.is_some() && !figures.is_from_disk);
+    let stats = store.figures();
+    assert_eq!((stats.kind, stats.is_connected), ("local", true));
+    assert!(stats.succeeded_ms.is_some() && !stats.is_from_disk);
     store.put("a", "12345").await.unwrap();
     store.put("bc", "1").await.unwrap();
     store.apply(vec![delete("d")]).await.unwrap_err();
     store.read().await.unwrap();
-    let figures = store.figures();
-    assert_eq!((figures.entries, figures.bytes), (2, 9));
-    assert_eq!(figures.revision, 2);
-    let counted = figures.operations.iter().filter(|one| one.2 > 0);
+    let stats = store.figures();
+    assert_eq!((stats.entries, stats.bytes), (2, 9));
+    assert_eq!(stats.revision, 2);
+    let counted = stats.operations.iter().filter(|operation| operation.2 > 0);
     let counted: Vec<_> = counted.copied().collect();
     let expected = [
         ("read", "ok", 1),
@@ -270,7 +280,7 @@ async fn figures_count_requests_and_content() {
     let mut bytes = std::fs::read(&file).unwrap();
     bytes[30] ^= 1;
     std::fs::write(&file, &bytes).unwrap();
-    let figures = open(StoreKind::Local, &folder).figures();
-    assert!(figures.is_from_disk && !figures.is_connected);
-    assert_eq!(figures.succeeded_ms, None);
+    let stats = open(StoreKind::Local, &folder).figures();
+    assert!(stats.is_from_disk && !stats.is_connected);
+    assert_eq!(stats.succeeded_ms, None);
 }

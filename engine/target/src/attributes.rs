@@ -1,4 +1,4 @@
-//! Names what discovery knows of a target in the terms of OpenTelemetry.
+//! Converts a target's discovered labels to OpenTelemetry resource attributes.
 //!
 //! Source: opentelemetry-collector-contrib, receiver/prometheusreceiver/internal/prom_to_otlp.go.
 
@@ -6,7 +6,7 @@ use crate::SCHEME;
 use crate::compact::CompactTarget;
 use std::collections::BTreeMap;
 
-/// The ends of the labels `__meta_kubernetes_*`, each with its attribute.
+/// The suffixes of `__meta_kubernetes_*` labels, each with the attribute that it maps to.
 const KUBERNETES: [(&str, &str); 7] = [
     ("pod_name", "k8s.pod.name"),
     ("pod_uid", "k8s.pod.uid"),
@@ -19,9 +19,9 @@ const KUBERNETES: [(&str, &str); 7] = [
 const CONTROLLERS: [&str; 5] = ["replicaset", "daemonset", "statefulset", "job", "cronjob"];
 
 impl CompactTarget {
-    /// The attributes of its resource. There are none unless an endpoint asks for them.
+    /// The target's OTLP resource attributes. There are none unless an endpoint asks for them.
     pub fn attributes(&self) -> BTreeMap<String, String> {
-        if !self.scrape_config.rules.settings().logs_attributes {
+        if !self.scrape_config.rules.settings().stores_attributes {
             return BTreeMap::new();
         }
         let labels = self.discovered().builder(&self.scrape_config);

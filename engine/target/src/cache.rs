@@ -1,7 +1,7 @@
 //! Gives the targets of a job as a list, and relabels only those that are new since the last call.
 
 use crate::list::DROPPED_OF_OBJECTS_DEFAULT;
-use crate::relabeller::Form;
+use crate::relabeller::BuildOptions;
 use crate::{CompactTarget, JobTargets, Target, TargetGroup, TargetSet};
 use ahash::AHashMap;
 use ringscrape_config::ScrapeConfig;
@@ -11,7 +11,8 @@ use std::sync::Arc;
 #[derive(Debug, Default, Clone)]
 pub struct TargetCache {
     set: TargetSet,
-    /// The targets that were last returned, by key, each with the one that it was made from.
+    /// The targets that were last returned, by key, each with the compact target that it was
+    /// expanded from.
     returned: AHashMap<u64, (Arc<CompactTarget>, Arc<Target>)>,
 }
 
@@ -30,7 +31,9 @@ impl Progress {
     ) -> bool {
         let _ = has_time;
         for (cache, config) in caches {
-            cache.set.update_in(config, Form::default(), groups, 1);
+            cache
+                .set
+                .update_in(config, BuildOptions::default(), groups, 1);
         }
         true
     }
@@ -39,7 +42,7 @@ impl Progress {
 impl TargetCache {
     /// Whether the cached results are valid for these settings.
     pub fn holds_for(&self, config: &Arc<ScrapeConfig>) -> bool {
-        self.set.holds_for(config)
+        self.set.is_valid_for(config)
     }
 
     /// Builds the targets of a job from all its groups. Targets that the previous call also
@@ -49,13 +52,18 @@ impl TargetCache {
         config: &Arc<ScrapeConfig>,
         groups: &[Arc<TargetGroup>],
     ) -> JobTargets {
-        self.set.update_in(config, Form::default(), groups, 1);
+        self.set
+            .update_in(config, BuildOptions::default(), groups, 1);
         let before = std::mem::take(&mut self.returned);
         self.set.in_order(DROPPED_OF_OBJECTS_DEFAULT, |compact| {
             let known = before.get(&compact.key.0);
             let known = known.filter(|(of, _)| Arc::ptr_eq(of, compact));
-            let whole = known.map_or_else(|| compact.to_whole_target(), |(_, one)| one.clone());
-            (self.returned).insert(compact.key.0, (compact.clone(), whole.clone()));
+            let whole = known.map_or_else(
+                || compact.to_target_with_url(),
+                |(_, target)| target.clone(),
+            );
+            self.returned
+                .insert(compact.key.0, (compact.clone(), whole.clone()));
             whole
         })
     }
@@ -136,7 +144,8 @@ mod tests {
     /// Builds the same targets twice: as a group that refers to `list`, and as a group of plain
     /// label sets.
     fn both_forms(list: &ObjectList, config: &ScrapeConfig) -> [[Arc<TargetGroup>; 1]; 2] {
-        let (mut lazy, mut plain) = (TargetGroup::default(), TargetGroup::default());
+        let mut lazy = TargetGroup::default();
+        let mut plain = TargetGroup::default();
         lazy.objects = Some(Arc::new(list.clone()));
         for object in list.iter() {
             let labels = |index| Discovered::of_object(object, index).labels(config);
@@ -146,52 +155,55 @@ mod tests {
     }
 
     proptest! {
-        #[test]
-        fn objects_give_the_targets_that_their_labels_give(
-            rules in prop::collection::vec(prop::sample::select(RULES.to_vec()), 0..4),
-            edits in prop::collection::vec((0..6_u8, 0..4_usize, 0..6, any::<bool>()), 1..12),
-        ) {
-            let config = job(&format!("  relabel_configs: [{}]", rules.join(", ")));
-            let summary = |found: JobTargets| {
-                let mut dropped: Vec<_> = found.dropped.iter().map(|d| d.labels(&config)).collect();
-                dropped.sort();
-                let kept = found.targets.iter().map(|one| (one.key, one.discovered_labels()));
-                (kept.collect::<Vec<_>>(), dropped, found.dropped_count, found.failed)
-            };
-            let (mut cache, mut list) = (TargetCache::default(), ObjectList::default());
-            for (pod, ports, removed, has_time) in edits {
-                let [lazy, plain] = both_forms(&list, &config);
-                cache.targets(&config, &lazy);
-                let mut positions = 0..;
-                list.retain(&mut |_| positions.next() != Some(removed));
-                list.push(Arc::new(Pod(pod, ports)));
-                // The next list is prepared while the previous one is still in use.
-                let [next, _] = both_forms(&list, &config);
-                Progress::default().advance(&next, &|| has_time, &mut [(&mut cache, &config)]);
-                let found = summary(cache.targets(&config, &lazy));
-                prop_assert_eq!(found, summary(targets(&config, &plain)));
-            }
-        }
-
-        #[test]
-        fn what_is_known_changes_no_result(
-            steps in prop::collection::vec((0..JOBS.len(), any::<bool>(), groups()), 1..8),
-        ) {
-            let jobs = JOBS.map(job);
-            let mut known = TargetCache::default();
-            for (index, is_anew, groups) in steps {
-                let config = match is_anew {
-                    true => job(JOBS[index]),
-                    false => jobs[index].clone(),
+            #[test]
+            fn objects_give_the_targets_that_their_labels_give(
+                rules in prop::collection::vec(prop::sample::select(RULES.to_vec()), 0..4),
+                edits in prop::collection::vec((0..6_u8, 0..4_usize, 0..6, any::<bool>()), 1..12),
+            ) {
+                let config = job(&format!("  relabel_configs: [{}]", rules.join(", ")));
+                let summary = |found: JobTargets| {
+                    let mut dropped: Vec<_> =
+                        found.dropped.iter().map(|d| d.labels(&config)).collect();
+                    dropped.sort();
+                    let kept =
+                        found.targets.iter().map(|target| (target.key, target.discovered_labels()));
+                    (kept.collect::<Vec<_>>(), dropped, found.dropped_count, found.failed)
                 };
-                Progress::default().advance(&groups, &|| is_anew, &mut [(&mut known, &config)]);
-                let found = known.targets(&config, &groups);
-                let expected = targets(&config, &groups);
-                prop_assert_eq!(format!("{found:?}"), format!("{expected:?}"));
-                let again = known.targets(&config, &groups).targets;
-                prop_assert_eq!(again.len(), found.targets.len());
-                prop_assert!(again.iter().zip(&found.targets).all(|(a, b)| Arc::ptr_eq(a, b)));
+                let mut cache = TargetCache::default();
+    let mut list = ObjectList::default();
+                for (pod, ports, removed, has_time) in edits {
+                    let [lazy, plain] = both_forms(&list, &config);
+                    cache.targets(&config, &lazy);
+                    let mut positions = 0..;
+                    list.retain(&mut |_| positions.next() != Some(removed));
+                    list.push(Arc::new(Pod(pod, ports)));
+                    // The next list is prepared while the previous one is still in use.
+                    let [next, _] = both_forms(&list, &config);
+                    Progress::default().advance(&next, &|| has_time, &mut [(&mut cache, &config)]);
+                    let found = summary(cache.targets(&config, &lazy));
+                    prop_assert_eq!(found, summary(targets(&config, &plain)));
+                }
+            }
+
+            #[test]
+            fn what_is_known_changes_no_result(
+                steps in prop::collection::vec((0..JOBS.len(), any::<bool>(), groups()), 1..8),
+            ) {
+                let jobs = JOBS.map(job);
+                let mut known = TargetCache::default();
+                for (index, is_anew, groups) in steps {
+                    let config = match is_anew {
+                        true => job(JOBS[index]),
+                        false => jobs[index].clone(),
+                    };
+                    Progress::default().advance(&groups, &|| is_anew, &mut [(&mut known, &config)]);
+                    let found = known.targets(&config, &groups);
+                    let expected = targets(&config, &groups);
+                    prop_assert_eq!(format!("{found:?}"), format!("{expected:?}"));
+                    let again = known.targets(&config, &groups).targets;
+                    prop_assert_eq!(again.len(), found.targets.len());
+                    prop_assert!(again.iter().zip(&found.targets).all(|(a, b)| Arc::ptr_eq(a, b)));
+                }
             }
         }
-    }
 }

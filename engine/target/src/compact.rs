@@ -13,17 +13,18 @@ use std::sync::{Arc, Mutex, PoisonError};
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 /// The most different settings that a job's targets share. Further ones are stored per target.
-const SHARED_MAX: usize = 64;
+const SHARED_SETTINGS_MAX: usize = 64;
 
-/// A target. Its fields are those of [`Target`], but for the URL, which is packed. It dereferences
-/// to the ones that it shares.
+/// A target in compact form. It has the fields of [`Target`], with the URL packed, and dereferences
+/// to the settings that it shares with other targets.
 #[derive(Debug, Clone)]
 #[allow(missing_docs)]
-// What a page reads of every target comes first, so it lies in few cache lines.
+// The fields that the web pages read for every target come first, so that they span few cache
+// lines.
 #[repr(C)]
 pub struct CompactTarget {
     pub key: TargetKey,
-    pub spot: PlacementKey,
+    pub placement_key: PlacementKey,
     packed_url: PackedUrl,
     settings: Arc<TargetSettings>,
     pub common_key: TargetKey,
@@ -107,7 +108,7 @@ impl CompactTarget {
         Self {
             key: target.key,
             common_key: target.common_key,
-            spot: target.spot,
+            placement_key: target.spot,
             labels: target.labels,
             packed_url: PackedUrl::new(target.scrape_url, &target.scrape_config.metrics_path),
             origin: match object {
@@ -131,15 +132,19 @@ impl CompactTarget {
     }
 
     /// The same target with other job settings, which must relabel it in the same way.
-    pub(crate) fn with_config(&self, config: &Arc<ScrapeConfig>, sharing: &mut Sharing) -> Self {
-        // The packed URL lacks the path.
+    pub(crate) fn with_config(
+        &self,
+        config: &Arc<ScrapeConfig>,
+        sharing: &mut SettingsInterner,
+    ) -> Self {
+        // The packed URL omits the path, so the path must not change.
         debug_assert_eq!(config.metrics_path, self.scrape_config.metrics_path);
         let settings = TargetSettings {
             scrape_config: config.clone(),
             ..TargetSettings::clone(self)
         };
         Self {
-            settings: sharing.share(settings),
+            settings: sharing.intern(settings),
             ..self.clone()
         }
     }
@@ -150,7 +155,7 @@ impl CompactTarget {
             key: self.key,
             common_key: self.common_key,
             job: self.job,
-            spot: self.spot,
+            spot: self.placement_key,
             zone_name: self.zone_name.clone(),
             scrape_config: self.scrape_config.clone(),
             labels: self.labels.clone(),
@@ -165,7 +170,7 @@ impl CompactTarget {
     }
 
     /// Like [`CompactTarget::to_target`], but always with the parts of the URL.
-    pub(crate) fn to_whole_target(&self) -> Arc<Target> {
+    pub(crate) fn to_target_with_url(&self) -> Arc<Target> {
         Arc::new(Target {
             url: self.url_parts().into_owned(),
             ..self.to_target()
@@ -177,7 +182,7 @@ impl CompactTarget {
         self.origin.discovered()
     }
 
-    /// Which of its object's targets this is; 0 for a listed one.
+    /// The target's index among those of its discovered object, or 0 if it comes from a plain list.
     pub(crate) fn index_in_object(&self) -> usize {
         match self.origin {
             Origin::Listed { .. } => 0,
@@ -192,15 +197,17 @@ impl CompactTarget {
 
     /// The target's scrape schedule.
     pub fn slots(&self) -> Slots {
-        let (config, replica) = (&self.scrape_config, self.spot.replica);
+        let config = &self.scrape_config;
+        let replica = self.placement_key.replica;
         let key = crate::phase_key(config, self.key, self.common_key);
         crate::slots(config, key, self.interval_ms, replica)
     }
 
-    /// How much earlier the target is scraped than it is with the key of its URL: nothing, or one
-    /// step of the grid.
+    /// How much earlier the target is scraped than it would be if its key included its URL: either
+    /// 0 or one step of the grid of scrape times.
     pub fn lead_ms(&self) -> i64 {
-        let (config, replica) = (&self.scrape_config, self.spot.replica);
+        let config = &self.scrape_config;
+        let replica = self.placement_key.replica;
         let by_url = crate::slots(config, self.common_key, self.interval_ms, replica);
         let own_ms = self.slots().phase_ms();
         by_url.next_ms(own_ms) - own_ms
@@ -217,15 +224,17 @@ impl CompactTarget {
         self.packed_url.pieces(&self.scrape_config.metrics_path)
     }
 
-    /// Adds the target's URL and its own settings to the `series_hash` of its job. The result must
-    /// never change either.
+    /// Combines the `series_hash` of the job with the target's URL and its own settings. Like the
+    /// job's hash, the result must be the same in all releases.
     #[doc(hidden)]
     pub fn series_hash(&self, of_job: u64) -> u64 {
         let [scheme, address, rest] = self.url_pieces().map(str::as_bytes);
         let socket = self.url.unix_socket.as_deref();
         let socket = socket.map_or(&[][..], |path| path.as_os_str().as_encoded_bytes());
         let parts = [scheme, address, rest, socket, &self.histograms.to_bytes()];
-        (parts.iter()).fold(of_job, |hash, part| xxh3_64_with_seed(part, hash))
+        parts
+            .iter()
+            .fold(of_job, |hash, part| xxh3_64_with_seed(part, hash))
     }
 
     /// Whether `text` is the target's URL.
@@ -237,15 +246,15 @@ impl CompactTarget {
     /// Compares the URLs of two targets as texts.
     #[inline]
     pub fn compare_urls(&self, other: &Self) -> Ordering {
-        let paths = || [self, other].map(|one| &*one.scrape_config.metrics_path);
+        let paths = || [self, other].map(|target| &*target.scrape_config.metrics_path);
         self.packed_url.compare(&other.packed_url, paths)
     }
 
-    /// Reads the key and the URL. Doing so for many targets in a row lets the CPU wait
-    /// for their memory at once. The result means nothing.
+    /// Loads the key and the URL into the CPU's cache. Doing so for many targets in a row overlaps
+    /// the cache misses. The result is meaningless.
     #[inline]
-    pub fn touch(&self) -> u64 {
-        self.key.0 ^ u64::from(self.packed_url.some_byte())
+    pub fn prefetch(&self) -> u64 {
+        self.key.0 ^ u64::from(self.packed_url.prefetch_byte())
     }
 
     /// The URL to scrape, in parts.
@@ -258,7 +267,8 @@ impl CompactTarget {
         self.url_pieces()[0] == "https://"
     }
 
-    /// Whether the target's host is a different one on each node.
+    /// Whether the target's host is a loopback address, which means a different machine on each
+    /// node.
     pub(crate) fn is_loopback(&self) -> bool {
         let host = match self.url.is_blank() {
             true => url::split_authority(self.url_pieces()[1]).0,
@@ -273,28 +283,28 @@ impl CompactTarget {
     /// Whether two targets with the same key are also equal in all that the key does not cover.
     pub fn is_same_as(&self, other: &Self) -> bool {
         std::ptr::eq(self, other)
-            || self.is_like(other)
+            || self.is_equivalent(other)
                 && (Arc::ptr_eq(&self.scrape_config, &other.scrape_config)
                     || self.scrape_config == other.scrape_config)
     }
 
-    /// Like [`CompactTarget::is_same_as`], whatever the settings of their jobs.
-    pub(crate) fn is_like(&self, other: &Self) -> bool {
+    /// Like [`CompactTarget::is_same_as`], but ignores the settings of their jobs.
+    pub(crate) fn is_equivalent(&self, other: &Self) -> bool {
         self.common_key == other.common_key
-            && self.is_scraped_like(other)
+            && self.has_same_scrape_settings(other)
             && self.origin == other.origin
     }
 
     /// Whether two targets with the same URL and labels also got the same settings from their
     /// labels.
-    pub(crate) fn is_scraped_like(&self, other: &Self) -> bool {
-        self.spot == other.spot && self.settings.are_like(&other.settings)
+    pub(crate) fn has_same_scrape_settings(&self, other: &Self) -> bool {
+        self.placement_key == other.placement_key && self.settings.are_equivalent(&other.settings)
     }
 }
 
 impl TargetSettings {
-    /// Whether all that depends on a target's labels is equal.
-    fn are_like(&self, other: &Self) -> bool {
+    /// Whether the settings that can be set by a target's labels are equal.
+    fn are_equivalent(&self, other: &Self) -> bool {
         (self.interval_ms, self.timeout_ms) == (other.interval_ms, other.timeout_ms)
             && self.histograms == other.histograms
             && (&self.blocked, &self.zone_name) == (&other.blocked, &other.zone_name)
@@ -302,25 +312,28 @@ impl TargetSettings {
     }
 }
 
-/// Gives equal settings the same memory, among the targets of one [`ScrapeConfig`]. Each thread has
-/// a clone.
+/// Interns the settings of the targets of one [`ScrapeConfig`], so that equal ones are stored once.
+/// Each thread has a clone.
 #[derive(Debug, Clone, Default)]
-pub(crate) struct Sharing {
+pub(crate) struct SettingsInterner {
     all: Arc<Mutex<Vec<Arc<TargetSettings>>>>,
     /// A copy of `all` that needs no lock.
-    known: Vec<Arc<TargetSettings>>,
+    local_copy: Vec<Arc<TargetSettings>>,
 }
 
-impl Sharing {
-    pub(crate) fn share(&mut self, settings: TargetSettings) -> Arc<TargetSettings> {
+impl SettingsInterner {
+    pub(crate) fn intern(&mut self, settings: TargetSettings) -> Arc<TargetSettings> {
         let find = |among: &[Arc<TargetSettings>]| {
-            among.iter().find(|one| one.are_like(&settings)).cloned()
+            among
+                .iter()
+                .find(|target_settings| target_settings.are_equivalent(&settings))
+                .cloned()
         };
-        if let Some(known) = find(&self.known) {
+        if let Some(known) = find(&self.local_copy) {
             return known;
         }
         // Settings that name the target's host are of no use to others.
-        if !settings.url.is_blank() || self.known.len() >= SHARED_MAX {
+        if !settings.url.is_blank() || self.local_copy.len() >= SHARED_SETTINGS_MAX {
             return Arc::new(settings);
         }
         let mut all = self.all.lock().unwrap_or_else(PoisonError::into_inner);
@@ -329,7 +342,7 @@ impl Sharing {
             all.push(fresh.clone());
             fresh
         });
-        self.known.clone_from(&all);
+        self.local_copy.clone_from(&all);
         shared
     }
 }

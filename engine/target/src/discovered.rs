@@ -77,7 +77,7 @@ impl Discovered {
     }
 }
 
-/// The labels that a job gives to the targets that lack them.
+/// A job's default labels, which apply to targets that do not set them.
 pub(super) struct Defaults(Vec<(String, String)>);
 
 impl Defaults {
@@ -97,7 +97,8 @@ impl Defaults {
                 add(&format!("{PARAM_PREFIX}{name}"), first);
             }
         }
-        // The first value of a name counts. In order, each label is added at the end.
+        // The first value of a name wins. Sorted by name, each label can later be appended instead
+        // of inserted.
         labels.retain(|(_, value)| !value.is_empty());
         labels.sort_by(|a, b| a.0.cmp(&b.0));
         labels.dedup_by(|a, b| a.0 == b.0);

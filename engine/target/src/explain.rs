@@ -1,8 +1,8 @@
 //! Traces what each relabelling rule does to a discovered target.
 
-use crate::compact::Sharing;
+use crate::compact::SettingsInterner;
 use crate::outcome::Outcome;
-use crate::relabeller::{Form, Relabeller};
+use crate::relabeller::{BuildOptions, Relabeller};
 use crate::{Discovered, Target, TargetGroup, size};
 use ringscrape_cluster::TargetKey;
 use ringscrape_config::ScrapeConfig;
@@ -41,7 +41,8 @@ impl Discovered {
 
 #[doc(hidden)]
 impl Discovered {
-    /// Like [`Discovered::steps`], but keeps none: each has a copy of all labels.
+    /// Like [`Discovered::steps`], but passes each step to `take` instead of collecting them,
+    /// because each holds a copy of all labels.
     pub fn for_each_step(&self, config: &ScrapeConfig, take: &mut dyn FnMut(Step)) {
         let rules = &config.relabel_configs;
         rules.apply_observed(&mut self.builder(config), &mut |rule, labels, verdict| {
@@ -60,22 +61,27 @@ impl Discovered {
     pub fn relabelled(&self, config: &Arc<ScrapeConfig>) -> Result<Option<Arc<Target>>, String> {
         match relabeller(config).large_target(self) {
             Outcome::Failed(failure) => Err(failure.reason.clone()),
-            outcome => Ok(outcome.targets().next().map(|one| one.to_whole_target())),
+            outcome => Ok(outcome
+                .targets()
+                .next()
+                .map(|target| target.to_target_with_url())),
         }
     }
 
-    /// Why a valid target is left out although it is no duplicate: its job makes it large, and has
-    /// no room for more of these. `None` if it is not large.
-    pub fn lack_of_room(&self, config: &Arc<ScrapeConfig>) -> Option<String> {
+    /// The error for a valid target that is left out because it is large (see `size`) and its job's
+    /// capacity for large targets is used up. `None` if the target is not large.
+    pub fn capacity_error(&self, config: &Arc<ScrapeConfig>) -> Option<String> {
         match relabeller(config).target(self) {
-            Outcome::Large(large) => Some(size::JobRoom::new(config).refusal(large.added_bytes)),
+            Outcome::LargeTarget(large) => {
+                Some(size::JobCapacity::new(config).error_message(large.added_bytes))
+            }
             _ => None,
         }
     }
 }
 
 fn relabeller(config: &Arc<ScrapeConfig>) -> Relabeller<'_> {
-    Relabeller::new(config, Form::default(), Sharing::default())
+    Relabeller::new(config, BuildOptions::default(), SettingsInterner::default())
 }
 
 impl TargetGroup {
@@ -84,7 +90,7 @@ impl TargetGroup {
         let listed = self
             .targets
             .iter()
-            .map(|own| Discovered::of_group(own, &self.labels));
+            .map(|labels| Discovered::of_group(labels, &self.labels));
         let objects = self.objects.iter().flat_map(|list| list.iter());
         listed.chain(objects.flat_map(|object| {
             (0..object.target_count()).map(|index| Discovered::of_object(object, index))

@@ -106,8 +106,9 @@ impl Group {
     }
 }
 
-/// Reads JSON straight into label sets, because a tree of a million targets would take several
-/// times their memory. It has the label that all groups get, and the previous list.
+/// Reads JSON straight into label sets, because a JSON tree of a million targets would take several
+/// times their memory. The fields are the extra label that every group gets, and the previously
+/// parsed list.
 #[derive(Clone, Copy)]
 struct ListReader<'a>((&'a str, &'a str), Option<&'a ParsedGroups>);
 
@@ -137,7 +138,8 @@ impl<'de> Visitor<'de> for ListReader<'_> {
     fn visit_seq<A: SeqAccess<'de>>(self, mut list: A) -> Result<Self::Value, A::Error> {
         let mut groups = Vec::new();
         while let Some(mut group) = list.next_element_seed(GroupReader(self.0))? {
-            // Free the copies at once. Later they would leave gaps between the new targets.
+            // Free duplicates of known groups immediately. Freed later, they would leave holes in
+            // the heap between the new targets.
             if let Some(known) = self.1.and_then(|before| before.groups.get(groups.len()))
                 && let Some(group) = &mut group
                 && (&group.targets, &group.labels) == (&known.targets, &known.labels)
@@ -171,7 +173,8 @@ impl<'de> Visitor<'de> for GroupReader<'_> {
     }
 
     fn visit_map<A: MapAccess<'de>>(self, mut map: A) -> Result<Self::Value, A::Error> {
-        let (mut group, mut labels) = (Group::default(), None);
+        let mut group = Group::default();
+        let mut labels = None;
         while let Some(key) = map.next_key::<String>()? {
             // Prometheus matches JSON keys case-insensitively.
             if key.eq_ignore_ascii_case("targets") {
@@ -245,7 +248,8 @@ fn json_error(error: &serde_json::Error) -> String {
         .replace("EOF while parsing", "the text ends inside")
         .replace("sequence", "list")
         .replace("expected a string", "expected a text in quotation marks");
-    let (line, column) = (error.line(), error.column().max(1));
+    let line = error.line();
+    let column = error.column().max(1);
     format!("not a list of target groups in JSON: line {line}, column {column}: {cause}")
 }
 
@@ -277,7 +281,8 @@ fn yaml_group(item: &Node, extra: (&str, &str)) -> Result<Option<Group>, YamlErr
         Value::Map(entries) => entries,
         _ => return Err(wrong_type(item, "a target group is needed")),
     };
-    let (mut group, mut labels) = (Group::default(), BTreeMap::new());
+    let mut group = Group::default();
+    let mut labels = BTreeMap::new();
     for Entry { key, node, .. } in entries {
         match (key.as_str(), &node.value) {
             ("targets" | "labels", Value::Null) => {}

@@ -91,7 +91,7 @@ impl Histograms {
             scrape_native_histograms: self.native,
             always_scrape_classic_histograms: self.always_classic,
             convert_classic_histograms_to_nhcb: self.convert,
-            ..ScrapeRules::clone(rules).with_settings(|own| own.series_limits = limits)
+            ..ScrapeRules::clone(rules).with_settings(|settings| settings.series_limits = limits)
         })
     }
 }

@@ -1,7 +1,7 @@
 //! Gives a target a key that depends on its labels alone, so that a new URL leaves it on its node
-//! and shard, with its series and its place in the log.
+//! and shard, with its series and its position in the WAL.
 
-use crate::{CompactTarget, Target, place};
+use crate::{CompactTarget, Target, placement_key};
 use ringscrape_cluster::{PlacementKey, TargetKey};
 use ringscrape_config::{KeyLabels, ScrapeConfig};
 use ringscrape_model::labels::{Labels, LabelsBuilder};
@@ -20,7 +20,8 @@ pub enum Identity {
 impl Identity {
     /// Sets the keys of a target that was just built.
     pub(crate) fn apply(self, mut target: Target) -> Target {
-        let (config, labels) = (&target.scrape_config, &target.labels);
+        let config = &target.scrape_config;
+        let labels = &target.labels;
         if self == Self::Labels
             && !is_placed_by_url(config)
             && !is_implied_url(&target.scrape_url, labels)
@@ -47,8 +48,9 @@ pub(crate) fn key_of_labels(job_name: &str, labels: &Labels) -> u64 {
     TargetKey::new(job_name, &implied_url(labels), labels.iter()).0
 }
 
-/// The key of the target's labels, unless that is its own key.
-pub(crate) fn other_key_of_labels(target: &CompactTarget) -> Option<u64> {
+/// The key computed from the target's labels alone, or `None` if that equals the target's actual
+/// key.
+pub(crate) fn differing_labels_key(target: &CompactTarget) -> Option<u64> {
     let key = || key_of_labels(&target.scrape_config.job_name, &target.labels);
     let is_implied = target.url_pieces() == ["http://", target.labels.get("instance"), "/metrics"]
         // An `instance` may have a slash.
@@ -57,11 +59,17 @@ pub(crate) fn other_key_of_labels(target: &CompactTarget) -> Option<u64> {
     key.filter(|key| *key != target.key.0)
 }
 
-/// The target with the key of its URL, which tells it from others that have the same labels.
-pub(crate) fn told_apart(target: &CompactTarget) -> CompactTarget {
+/// A copy of the target whose key includes its URL, to distinguish it from other targets with the
+/// same labels.
+pub(crate) fn with_url_key(target: &CompactTarget) -> CompactTarget {
     let mut copy = target.clone();
     let config = &target.scrape_config;
-    (copy.key, copy.spot) = keys(config, &target.scrape_url(), &target.labels, target.spot);
+    (copy.key, copy.placement_key) = keys(
+        config,
+        &target.scrape_url(),
+        &target.labels,
+        target.placement_key,
+    );
     copy
 }
 
@@ -83,13 +91,13 @@ fn keys(
 ) -> (TargetKey, PlacementKey) {
     let key = TargetKey::new(&config.job_name, url, labels.iter());
     let position = if config.replica_label.is_empty() {
-        place(config, url, labels, key)
+        placement_key(config, url, labels, key)
     } else {
         let mut labels = LabelsBuilder::from(labels);
         labels.retain(|name| name != config.replica_label);
         let labels = labels.to_labels();
         let key = TargetKey::new(&config.job_name, url, labels.iter());
-        place(config, url, &labels, key)
+        placement_key(config, url, &labels, key)
     };
     (key, PlacementKey::new(position, spot.zone, spot.replica))
 }
@@ -112,8 +120,8 @@ mod tests {
         let groups = [group(&[("instance", "h:1")], addresses)];
         let keys_of = |set: &mut TargetSet, identity| {
             set.update(&job(text), identity, &groups, 1);
-            let built = set.in_order(0, |one| one.to_whole_target());
-            Vec::from_iter(built.targets.iter().map(|one| (one.key, one.spot)))
+            let built = set.in_order(0, |target| target.to_target_with_url());
+            Vec::from_iter(built.targets.iter().map(|target| (target.key, target.spot)))
         };
         let keys = keys_of(&mut TargetSet::default(), identity);
         for other in [Identity::UrlAndLabels, Identity::Labels] {
@@ -139,16 +147,16 @@ mod tests {
         let addresses = Vec::from_iter((0..200).map(|n| format!("h{n}:1")));
         let groups = [group(
             &[],
-            &Vec::from_iter(addresses.iter().map(|one| &**one)),
+            &Vec::from_iter(addresses.iter().map(|address| &**address)),
         )];
         let job = job("  metrics_path: /other\n  scrape_interval: 12800ms\n");
         let mut set = TargetSet::default();
         set.update(&job, Identity::Labels, &groups, 1);
-        let built = set.in_order(0, |one| {
-            assert_eq!(one.slots().phase_ms() as u64 / 200 % 2, one.key.0 % 2);
-            assert!([0, 200].contains(&one.lead_ms()));
-            let whole = one.to_whole_target();
-            assert_eq!(whole.slots(), one.slots());
+        let built = set.in_order(0, |target| {
+            assert_eq!(target.slots().phase_ms() as u64 / 200 % 2, target.key.0 % 2);
+            assert!([0, 200].contains(&target.lead_ms()));
+            let whole = target.to_target_with_url();
+            assert_eq!(whole.slots(), target.slots());
             whole
         });
         assert_eq!(built.targets.len(), 200);

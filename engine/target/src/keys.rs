@@ -12,7 +12,7 @@ pub struct Keys {
     /// The number of parts of the listing that have been read. The targets that are in no part
     /// count as one more.
     parts_read: usize,
-    /// The next keys, the first one last. Empty only at the end.
+    /// The next keys, in reverse order. Empty only when the iteration has ended.
     next: Vec<u64>,
 }
 
@@ -38,15 +38,19 @@ impl Keys {
     }
 
     fn refill(&mut self) {
-        let (list, parts) = (&self.list, self.list.listing.parts());
+        let list = &self.list;
+        let parts = self.list.listing.parts();
         while self.next.is_empty() && self.parts_read <= parts.len() {
             if let Some(part) = parts.get(self.parts_read) {
                 let targets = part.outcomes.iter().flat_map(Outcome::targets);
-                self.next.extend(targets.map(|one| one.key.0));
+                self.next.extend(targets.map(|target| target.key.0));
             } else {
-                let others = list.listing.large_targets().chain(list.claims.counted());
-                self.next
-                    .extend(others.chain(&list.given).map(|one| one.key.0));
+                let others = list.listing.large_targets().chain(list.conflicts.winners());
+                self.next.extend(
+                    others
+                        .chain(&list.explicit_targets)
+                        .map(|target| target.key.0),
+                );
             }
             self.next.reverse();
             self.parts_read += 1;

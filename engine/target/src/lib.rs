@@ -47,7 +47,7 @@ pub use {
     keys::Keys,
     list::TargetList,
     sample::sample,
-    set::{Prepared, TargetSet},
+    set::{PreparedUpdate, TargetSet},
 };
 
 use ringscrape_cluster::member::JobId;
@@ -116,7 +116,8 @@ impl Target {
 
     /// The target's scrape schedule.
     pub fn slots(&self) -> Slots {
-        let (config, replica) = (&self.scrape_config, self.spot.replica);
+        let config = &self.scrape_config;
+        let replica = self.spot.replica;
         let key = phase_key(config, self.key, self.common_key);
         slots(config, key, self.interval_ms, replica)
     }
@@ -202,12 +203,12 @@ const UNIX_SOCKET: &str = "__unix_socket__";
 /// Builds the targets of one job from all its groups.
 pub fn targets(config: &Arc<ScrapeConfig>, groups: &[Arc<TargetGroup>]) -> JobTargets {
     let mut set = TargetSet::default();
-    set.update_in(config, relabeller::Form::default(), groups, 1);
-    set.in_order(usize::MAX, |target| target.to_whole_target())
+    set.update_in(config, relabeller::BuildOptions::default(), groups, 1);
+    set.in_order(usize::MAX, |target| target.to_target_with_url())
 }
 
-/// The key that chooses a target's point on the grid of scrape times: that of `common_key` or the
-/// one before it.
+/// The key that selects a target's point on the grid of scrape times: either the point of
+/// `common_key` or the point before it.
 ///
 /// The lowest bit of `key` chooses the shard. If it also tells whether the point is even, each
 /// shard wakes up half as often, which saves a tenth of the CPU.
@@ -228,7 +229,7 @@ fn slots(config: &ScrapeConfig, phase_key: TargetKey, interval_ms: u64, of: Repl
 }
 
 /// The key that decides which node of a cluster scrapes the target.
-fn place(config: &ScrapeConfig, url: &str, labels: &Labels, key: TargetKey) -> TargetKey {
+fn placement_key(config: &ScrapeConfig, url: &str, labels: &Labels, key: TargetKey) -> TargetKey {
     let some = |names: &[String], are_meant: bool| {
         let has = |name: &str| names.binary_search_by(|have| (**have).cmp(name)).is_ok();
         let labels = labels.iter().filter(|(name, _)| has(name) == are_meant);

@@ -1,9 +1,9 @@
-//! A snapshot of a job's targets, for those who visit them all.
+//! A snapshot of a job's targets, for callers that iterate over all of them.
 //!
-//! It takes no time to make, and does not hold the job's index. So an update that comes while a
-//! page is being built does not have to copy that.
+//! It is cheap to create and holds no reference to the job's index. So an update that arrives while
+//! a web page is being built does not have to copy the index.
 
-use crate::index::AllClaims;
+use crate::index::KeyConflicts;
 use crate::listing::{Listing, Part};
 use crate::{CompactTarget, Discovered, Target};
 use ahash::AHashSet;
@@ -18,11 +18,11 @@ pub(crate) const DROPPED_OF_OBJECTS_DEFAULT: usize = 1000;
 #[derive(Debug, Clone, Default)]
 pub struct TargetList {
     pub(crate) listing: Arc<Listing>,
-    pub(crate) claims: Arc<AllClaims>,
-    /// The keys of the targets that are left to other jobs.
-    pub(crate) left_out: Option<Arc<AHashSet<u64>>>,
-    /// Targets that come from no listing.
-    pub(crate) given: Vec<Arc<CompactTarget>>,
+    pub(crate) conflicts: Arc<KeyConflicts>,
+    /// The keys of the targets that are excluded because another job scrapes them.
+    pub(crate) excluded_keys: Option<Arc<AHashSet<u64>>>,
+    /// Targets that were passed to [`TargetList::of`] instead of coming from the listing.
+    pub(crate) explicit_targets: Vec<Arc<CompactTarget>>,
     pub(crate) len: usize,
 }
 
@@ -32,14 +32,17 @@ impl TargetList {
         let given = Vec::from_iter(targets.map(|target| Arc::new(target.into())));
         Self {
             len: given.len(),
-            given,
+            explicit_targets: given,
             ..Self::default()
         }
     }
 
     /// The name of the job. It may be empty if the list is.
     pub fn job_name(&self) -> &str {
-        let of_given = self.given.first().map(|target| &target.scrape_config);
+        let of_given = self
+            .explicit_targets
+            .first()
+            .map(|target| &target.scrape_config);
         let config = self.listing.config().or(of_given);
         config.map_or("", |config| &config.job_name)
     }
@@ -56,8 +59,11 @@ impl TargetList {
 
     /// All targets, in no certain order.
     pub fn iter(&self) -> impl Iterator<Item = &Arc<CompactTarget>> {
-        let hidden = self.left_out.as_ref();
-        let all = self.claims.along(&self.listing).chain(&self.given);
+        let hidden = self.excluded_keys.as_ref();
+        let all = self
+            .conflicts
+            .effective_targets(&self.listing)
+            .chain(&self.explicit_targets);
         all.filter(move |target| hidden.is_none_or(|keys| !keys.contains(&target.key.0)))
     }
 
@@ -82,11 +88,11 @@ impl TargetList {
         };
         let mut dropped = Vec::new();
         for (_, listed, objects) in self.listing.by_group() {
-            let room = most(usize::MAX).saturating_sub(dropped.len());
-            dropped.extend(listed.iter().flat_map(dropped_of).take(room));
-            let room = most(of_objects_default).saturating_sub(dropped.len());
+            let capacity = most(usize::MAX).saturating_sub(dropped.len());
+            dropped.extend(listed.iter().flat_map(dropped_of).take(capacity));
+            let capacity = most(of_objects_default).saturating_sub(dropped.len());
             let newest_first = objects.iter().flat_map(dropped_of).rev();
-            dropped.extend(newest_first.take(room));
+            dropped.extend(newest_first.take(capacity));
         }
         dropped
     }
@@ -103,7 +109,7 @@ fn dropped_of(part: &Part) -> impl DoubleEndedIterator<Item = Discovered> {
         .iter()
         .enumerate()
         .flat_map(move |(index, outcome)| {
-            let kept = Vec::from_iter(outcome.kept());
+            let kept = Vec::from_iter(outcome.kept_indices());
             let all = 0..part.input.target_count(index);
             let dropped = all.filter(move |nth| kept.binary_search(nth).is_err());
             dropped.map(move |nth| part.input.discovered(index, nth))

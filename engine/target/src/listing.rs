@@ -7,10 +7,10 @@
 //! part that has gone.
 
 use crate::objects::Chunk;
-use crate::outcome::{Large, Outcome, Outcomes};
-use crate::relabeller::{Form, Relabeller};
-use crate::settings::{Difference, Settings};
-use crate::size::JobRoom;
+use crate::outcome::{LargeTarget, Outcome, Outcomes};
+use crate::relabeller::{BuildOptions, Relabeller};
+use crate::settings::{Settings, SettingsChange};
+use crate::size::JobCapacity;
 use crate::{CompactTarget, Discovered, TargetGroup, parallel};
 use ahash::{AHashMap, AHashSet};
 use ringscrape_config::ScrapeConfig;
@@ -19,7 +19,7 @@ use std::sync::Arc;
 
 /// A larger group is split into parts, so that several threads can relabel it.
 const PART_TARGETS_MAX: usize = 256;
-/// The least work for which a further thread is started.
+/// Another thread is started only for at least this many items.
 const ITEMS_PER_THREAD_MIN: usize = 2_000;
 
 /// The outcomes of all discovered targets of a job. It is immutable.
@@ -29,8 +29,8 @@ pub(crate) struct Listing {
     settings: Option<Settings>,
     groups: Vec<Arc<TargetGroup>>,
     parts: Vec<Part>,
-    /// The large targets for which the job has room.
-    large: AHashMap<Discovered, Outcome>,
+    /// The large targets (see `size`) that fit into the job's capacity.
+    admitted_large: AHashMap<Discovered, Outcome>,
     pub(crate) dropped_count: u64,
     pub(crate) failed_count: u64,
 }
@@ -38,7 +38,7 @@ pub(crate) struct Listing {
 /// Some consecutive targets or objects, with one outcome for each.
 #[derive(Debug, Clone)]
 pub(crate) struct Part {
-    pub(crate) input: Input,
+    pub(crate) input: PartInput,
     pub(crate) outcomes: Outcomes,
     pub(crate) dropped: u32,
     pub(crate) failed: u32,
@@ -46,7 +46,7 @@ pub(crate) struct Part {
 }
 
 #[derive(Clone)]
-pub(crate) enum Input {
+pub(crate) enum PartInput {
     /// The targets of a group from this position on.
     Listed(Arc<TargetGroup>, u32),
     Objects(Chunk),
@@ -71,15 +71,15 @@ pub(crate) struct Delta {
 }
 
 /// A part whose outcomes have to be found.
-struct Pending<'a> {
+struct PendingPart<'a> {
     /// Its position among all parts.
     position: usize,
-    input: Input,
+    input: PartInput,
     /// Each item's outcome in the previous listing. May be empty if none has one.
-    before: Vec<Option<&'a Outcome>>,
+    previous_outcomes: Vec<Option<&'a Outcome>>,
 }
 
-impl Input {
+impl PartInput {
     fn all_of(group: &Arc<TargetGroup>) -> impl Iterator<Item = Self> {
         let starts = (0..group.targets.len() as u32).step_by(PART_TARGETS_MAX);
         let chunks = group.objects.iter().flat_map(|list| &list.chunks);
@@ -138,34 +138,40 @@ impl Input {
     }
 }
 
-impl std::fmt::Debug for Input {
+impl std::fmt::Debug for PartInput {
     fn fmt(&self, formatter: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         write!(formatter, "{} items", self.len())
     }
 }
 
-impl<'a> Pending<'a> {
-    fn before(&self, index: usize) -> Option<&'a Outcome> {
-        self.before.get(index).copied().flatten()
+impl<'a> PendingPart<'a> {
+    fn previous_outcomes(&self, index: usize) -> Option<&'a Outcome> {
+        self.previous_outcomes.get(index).copied().flatten()
     }
 
-    fn finish(&self, difference: Difference, relabeller: &mut Relabeller<'_>) -> Part {
-        let outcome = |index| match self.before(index) {
+    fn finish(&self, difference: SettingsChange, relabeller: &mut Relabeller<'_>) -> Part {
+        let outcome = |index| match self.previous_outcomes(index) {
             None => self.input.relabel(index, relabeller),
-            Some(before) if difference == Difference::None => before.clone(),
-            Some(before) if difference == Difference::Scraping => relabeller.adopt(before),
+            Some(before) if difference == SettingsChange::None => before.clone(),
+            Some(before) if difference == SettingsChange::Scraping => {
+                relabeller.with_current_settings(before)
+            }
             Some(before) => match self.input.relabel(index, relabeller) {
-                fresh if difference == Difference::Rules && fresh.is_like(before) => before.clone(),
+                fresh if difference == SettingsChange::Rules && fresh.is_equivalent(before) => {
+                    before.clone()
+                }
                 fresh => fresh,
             },
         };
         let outcomes = Outcomes::from_fn(self.input.len(), outcome);
-        let (mut dropped, mut failed, mut has_large) = (0, 0, false);
+        let mut dropped = 0;
+        let mut failed = 0;
+        let mut has_large = false;
         for (index, outcome) in outcomes.iter().enumerate() {
-            dropped += (self.input.target_count(index) - outcome.kept().count()) as u32;
-            for one in outcome.each() {
-                failed += u32::from(matches!(one, Outcome::Failed(_)));
-                has_large |= matches!(one, Outcome::Large(_));
+            dropped += (self.input.target_count(index) - outcome.kept_indices().count()) as u32;
+            for outcome in outcome.as_slice() {
+                failed += u32::from(matches!(outcome, Outcome::Failed(_)));
+                has_large |= matches!(outcome, Outcome::LargeTarget(_));
             }
         }
         Part {
@@ -195,35 +201,43 @@ impl Listing {
     }
 
     /// Whether the outcomes are valid for these settings.
-    pub(crate) fn holds_for(&self, given: &Arc<ScrapeConfig>) -> bool {
+    pub(crate) fn is_valid_for(&self, given: &Arc<ScrapeConfig>) -> bool {
         self.settings
             .as_ref()
-            .is_some_and(|own| own.hold_for(given))
+            .is_some_and(|settings| settings.are_valid_for(given))
     }
 
-    /// Whether it lists these very groups, in this form.
-    pub(crate) fn has(&self, form: Form, groups: &[Arc<TargetGroup>]) -> bool {
-        self.settings.as_ref().is_some_and(|own| own.form == form)
-            && (self.groups.iter().map(Arc::as_ptr)).eq(groups.iter().map(Arc::as_ptr))
+    /// Whether the listing was built from exactly these `Arc`s of groups, with these options.
+    pub(crate) fn is_built_from(&self, options: BuildOptions, groups: &[Arc<TargetGroup>]) -> bool {
+        self.settings
+            .as_ref()
+            .is_some_and(|settings| settings.options == options)
+            && self
+                .groups
+                .iter()
+                .map(Arc::as_ptr)
+                .eq(groups.iter().map(Arc::as_ptr))
     }
 
     /// The listing of `groups` under these settings, and how its targets differ from this one's.
     pub(crate) fn updated(
         &self,
-        (given, form): (&Arc<ScrapeConfig>, Form),
+        given: &Arc<ScrapeConfig>,
+        options: BuildOptions,
         groups: &[Arc<TargetGroup>],
         threads: usize,
     ) -> (Self, Delta) {
-        let (settings, difference) = Settings::after(self.settings.as_ref(), given, form);
+        let (settings, difference) = Settings::after(self.settings.as_ref(), given, options);
         let mut delta = Delta::default();
         let (mut parts, pending) = self.match_parts(groups, difference, &mut delta);
         let mut built = 0;
-        for one in &pending {
-            let (all, known) = (one.input.len(), one.before.iter().flatten().count());
+        for pending in &pending {
+            let all = pending.input.len();
+            let known = pending.previous_outcomes.iter().flatten().count();
             let (changed, relabelled) = match difference {
-                Difference::None => (all - known, all - known),
-                Difference::Scraping => (all, all - known),
-                Difference::Rules | Difference::Other => (all, all),
+                SettingsChange::None => (all - known, all - known),
+                SettingsChange::Scraping => (all, all - known),
+                SettingsChange::Rules | SettingsChange::Other => (all, all),
             };
             built += changed;
             delta.relabelled += relabelled;
@@ -232,17 +246,19 @@ impl Listing {
             &pending,
             threads.min(built / ITEMS_PER_THREAD_MIN),
             || settings.relabeller(),
-            |relabeller, one| one.finish(difference, relabeller),
+            |relabeller, pending| pending.finish(difference, relabeller),
         );
-        for (one, part) in pending.into_iter().zip(finished) {
+        for (pending, part) in pending.into_iter().zip(finished) {
             for (index, outcome) in part.outcomes.iter().enumerate() {
-                let before = one.before(index).unwrap_or(&Outcome::Dropped);
+                let before = pending
+                    .previous_outcomes(index)
+                    .unwrap_or(&Outcome::Dropped);
                 if !outcome.is_clone_of(before) {
                     delta.remove(before);
                     delta.add(outcome);
                 }
             }
-            parts[one.position] = Some(part);
+            parts[pending.position] = Some(part);
         }
         // Unlike `flatten`, this reuses the vector's memory.
         let parts: Vec<Part> = parts.into_iter().map_while(|part| part).collect();
@@ -252,12 +268,12 @@ impl Listing {
             settings: None,
             groups: groups.to_vec(),
             parts,
-            large: AHashMap::new(),
+            admitted_large: AHashMap::new(),
         };
-        let known = (difference == Difference::None).then_some(&self.large);
+        let known = (difference == SettingsChange::None).then_some(&self.admitted_large);
         listing.admit_large(&settings, known, &mut delta);
-        for (discovered, outcome) in &self.large {
-            let stays = listing.large.get(discovered);
+        for (discovered, outcome) in &self.admitted_large {
+            let stays = listing.admitted_large.get(discovered);
             if !stays.is_some_and(|stays| stays.is_clone_of(outcome)) {
                 delta.remove(outcome);
             }
@@ -271,25 +287,26 @@ impl Listing {
     fn match_parts(
         &self,
         groups: &[Arc<TargetGroup>],
-        difference: Difference,
+        difference: SettingsChange,
         delta: &mut Delta,
-    ) -> (Vec<Option<Part>>, Vec<Pending<'_>>) {
+    ) -> (Vec<Option<Part>>, Vec<PendingPart<'_>>) {
         let positions = self.parts.iter().enumerate();
         let mut by_id = AHashMap::from_iter(positions.map(|(at, part)| (part.input.id(), at)));
         let mut has_gone = vec![true; self.parts.len()];
-        let (mut parts, mut pending) = (Vec::new(), Vec::new());
-        for input in groups.iter().flat_map(Input::all_of) {
+        let mut parts = Vec::new();
+        let mut pending = Vec::new();
+        for input in groups.iter().flat_map(PartInput::all_of) {
             let known = by_id.remove(&input.id()).map(|at| {
                 has_gone[at] = false;
                 &self.parts[at]
             });
-            let stays = known.filter(|_| difference == Difference::None);
+            let stays = known.filter(|_| difference == SettingsChange::None);
             if stays.is_none() {
                 let before = known.iter().flat_map(|part| part.outcomes.iter().map(Some));
-                pending.push(Pending {
+                pending.push(PendingPart {
                     position: parts.len(),
                     input,
-                    before: before.collect(),
+                    previous_outcomes: before.collect(),
                 });
             }
             parts.push(stays.cloned());
@@ -302,20 +319,24 @@ impl Listing {
         (parts, pending)
     }
 
-    /// Builds the large targets for which the job has room. Those that are listed first get it.
+    /// Builds the large targets (see `size`) that fit into the job's capacity, in the order in
+    /// which they are listed.
     fn admit_large(
         &mut self,
         settings: &Settings,
         known: Option<&AHashMap<Discovered, Outcome>>,
         delta: &mut Delta,
     ) {
-        let (mut room, mut keys) = (JobRoom::new(&settings.config), AHashSet::new());
+        let mut capacity = JobCapacity::new(&settings.config);
+        let mut keys = AHashSet::new();
         let parts = self.parts.iter().filter(|part| part.has_large);
-        for one in parts.flat_map(Part::each) {
-            let Outcome::Large(large) = one else { continue };
+        for outcome in parts.flat_map(Part::each) {
+            let Outcome::LargeTarget(large) = outcome else {
+                continue;
+            };
             if keys.contains(&large.common_key) {
                 continue;
-            } else if room.take(large.added_bytes).is_err() {
+            } else if capacity.reserve(large.added_bytes).is_err() {
                 self.failed_count += 1;
                 continue;
             }
@@ -326,31 +347,32 @@ impl Listing {
                 delta.add(&outcome);
                 outcome
             });
-            self.large.insert(large.discovered.clone(), outcome);
+            self.admitted_large
+                .insert(large.discovered.clone(), outcome);
         }
     }
 
-    /// The outcome of a large target, if the job has room for it.
-    pub(crate) fn admitted(&self, large: &Large) -> Option<&Outcome> {
-        self.large.get(&large.discovered)
+    /// The outcome of a large target, if it fits into the job's capacity.
+    pub(crate) fn admitted(&self, large: &LargeTarget) -> Option<&Outcome> {
+        self.admitted_large.get(&large.discovered)
     }
 
     pub(crate) fn parts(&self) -> &[Part] {
         &self.parts
     }
 
-    /// The large targets for which the job has room. The parts do not hold them.
+    /// The large targets that fit into the job's capacity. The parts do not hold them.
     pub(crate) fn large_targets(&self) -> impl Iterator<Item = &Arc<CompactTarget>> {
-        self.large.values().flat_map(Outcome::targets)
+        self.admitted_large.values().flat_map(Outcome::targets)
     }
 
     /// All valid targets in order, duplicates included.
     pub(crate) fn targets(&self) -> impl Iterator<Item = &Arc<CompactTarget>> {
         let each = self.parts.iter().flat_map(Part::each);
         let mut seen = AHashSet::new();
-        let each = each.filter_map(move |one| match one {
+        let each = each.filter_map(move |outcome| match outcome {
             // A large target that is listed twice is built only once.
-            Outcome::Large(large) => self
+            Outcome::LargeTarget(large) => self
                 .admitted(large)
                 .filter(|_| seen.insert(large.common_key)),
             other => Some(other),
@@ -374,13 +396,13 @@ impl Listing {
 impl Part {
     /// One outcome for each replica of a target that was not dropped.
     pub(crate) fn each(&self) -> impl Iterator<Item = &Outcome> {
-        self.outcomes.iter().flat_map(Outcome::each)
+        self.outcomes.iter().flat_map(Outcome::as_slice)
     }
 }
 
 /// Gives the items of new parts the outcomes that they had in the parts that have `gone`. Adds the
 /// targets of the remaining outcomes to `delta`.
-fn match_items<'a>(gone: &[&'a Part], pending: &mut [Pending<'a>], delta: &mut Delta) {
+fn match_items<'a>(gone: &[&'a Part], pending: &mut [PendingPart<'a>], delta: &mut Delta) {
     let count = gone.iter().map(|part| part.outcomes.len()).sum();
     if count == 0 {
         return;
@@ -398,7 +420,14 @@ fn match_items<'a>(gone: &[&'a Part], pending: &mut [Pending<'a>], delta: &mut D
             delta.remove(twin);
         }
     }
-    for Pending { input, before, .. } in pending.iter_mut().filter(|one| one.before.is_empty()) {
+    for PendingPart {
+        input,
+        previous_outcomes: before,
+        ..
+    } in pending
+        .iter_mut()
+        .filter(|pending| pending.previous_outcomes.is_empty())
+    {
         before.extend((0..input.len()).map(|index| by_item.remove(&input.item(index))));
     }
     by_item

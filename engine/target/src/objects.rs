@@ -14,7 +14,7 @@ use std::hash::{Hash, Hasher};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 
-/// Few names of labels are longer.
+/// The initial capacity of the buffer for a label's name. Few names are longer.
 const NAME_BYTES: usize = 128;
 
 /// An immutable discovery object that yields targets, such as one version of a pod.
@@ -105,7 +105,7 @@ pub(crate) type Chunk = Arc<Vec<Arc<dyn Object>>>;
 pub struct ObjectList {
     /// The list's id, unique in the process and shared by its clones.
     id: u64,
-    /// None is empty.
+    /// The objects in chunks, none of which is empty.
     pub(crate) chunks: Vec<Chunk>,
     pushed: u64,
     len: usize,
@@ -162,7 +162,7 @@ impl ObjectList {
         self.chunks = chunks;
     }
 
-    /// Appends the chunk `at` to the one before it, if there is room.
+    /// Appends the chunk `at` to the one before it, if both fit into one chunk.
     fn merge_with_previous(&mut self, at: usize) {
         if let Some([previous, chunk]) = self.chunks.get_mut(at.saturating_sub(1)..=at)
             && previous.len() + chunk.len() <= CHUNK_OBJECTS_MAX
@@ -191,7 +191,9 @@ impl ObjectList {
 impl ObjectList {
     /// Removes the object with this `key`, if there is one. The list must be sorted by `key_of`.
     pub fn remove_sorted(&mut self, key: u64, key_of: &dyn Fn(&dyn Object) -> u64) {
-        let after = (self.chunks).partition_point(|chunk| key_of(&*chunk[0]) <= key);
+        let after = self
+            .chunks
+            .partition_point(|chunk| key_of(&*chunk[0]) <= key);
         let Some(at) = after.checked_sub(1) else {
             return;
         };

@@ -7,11 +7,11 @@ use std::sync::Arc;
 /// There can be millions of these, so each has only the size of two pointers.
 #[derive(Debug, Clone)]
 pub(crate) enum Outcome {
-    /// `relabel_configs` dropped all.
+    /// `relabel_configs` dropped the target, or all targets of the object.
     Dropped,
     Target(Arc<CompactTarget>),
     Failed(Arc<Failure>),
-    Large(Arc<Large>),
+    LargeTarget(Arc<LargeTarget>),
     /// Replicas, or the targets of an object, in order. None of them is `Dropped` or `Several`.
     Several(Arc<Vec<Outcome>>),
 }
@@ -23,9 +23,9 @@ pub(crate) struct Failure {
     pub(crate) reason: String,
 }
 
-/// A target that is kept only if its job has room for `added_bytes`.
+/// A large target (see `size`). It is kept only if its job has capacity left for `added_bytes`.
 #[derive(Debug)]
-pub(crate) struct Large {
+pub(crate) struct LargeTarget {
     pub(crate) discovered: Discovered,
     pub(crate) common_key: TargetKey,
     pub(crate) added_bytes: u32,
@@ -41,7 +41,7 @@ impl Outcome {
 
     pub(crate) fn of_all(outcomes: impl Iterator<Item = Self>) -> Self {
         let mut all = Vec::new();
-        outcomes.for_each(|outcome| all.extend_from_slice(outcome.each()));
+        outcomes.for_each(|outcome| all.extend_from_slice(outcome.as_slice()));
         if all.len() < 2 {
             return all.pop().unwrap_or(Self::Dropped);
         }
@@ -50,31 +50,36 @@ impl Outcome {
     }
 
     /// One outcome for each replica of a target that was not dropped.
-    pub(crate) fn each(&self) -> &[Self] {
+    pub(crate) fn as_slice(&self) -> &[Self] {
         match self {
             Self::Dropped => &[],
             Self::Several(all) => all,
-            one => std::slice::from_ref(one),
+            outcome => std::slice::from_ref(outcome),
         }
     }
 
     /// The valid targets, except the large ones.
     pub(crate) fn targets(&self) -> impl Iterator<Item = &Arc<CompactTarget>> {
-        self.each().iter().filter_map(|one| match one {
+        self.as_slice().iter().filter_map(|outcome| match outcome {
             Self::Target(target) => Some(target),
             _ => None,
         })
     }
 
     /// For each discovered target that was not dropped, which of its object's targets it is.
-    pub(crate) fn kept(&self) -> impl Iterator<Item = usize> {
-        let index = |one: &Discovered| one.object.as_ref().map_or(0, |target| target.index);
-        self.each().iter().filter_map(move |one| match one {
-            Self::Target(one) => (one.spot.replica.index == 0).then(|| one.index_in_object()),
-            Self::Failed(failure) => Some(index(&failure.discovered)),
-            Self::Large(large) => Some(index(&large.discovered)),
-            Self::Dropped | Self::Several(_) => None,
-        })
+    pub(crate) fn kept_indices(&self) -> impl Iterator<Item = usize> {
+        let index =
+            |discovered: &Discovered| discovered.object.as_ref().map_or(0, |target| target.index);
+        self.as_slice()
+            .iter()
+            .filter_map(move |outcome| match outcome {
+                Self::Target(target) => {
+                    (target.placement_key.replica.index == 0).then(|| target.index_in_object())
+                }
+                Self::Failed(failure) => Some(index(&failure.discovered)),
+                Self::LargeTarget(large) => Some(index(&large.discovered)),
+                Self::Dropped | Self::Several(_) => None,
+            })
     }
 
     /// Whether this is a clone of `other` that has targets.
@@ -86,14 +91,16 @@ impl Outcome {
         }
     }
 
-    /// Whether other `relabel_configs` have made the same targets of the same input.
-    pub(crate) fn is_like(&self, other: &Self) -> bool {
-        let is_like = |pair: (&Self, &Self)| match pair {
-            (Self::Target(a), Self::Target(b)) => a.key == b.key && a.is_like(b),
+    /// Whether two outcomes for the same input, under different `relabel_configs`, have the same
+    /// targets.
+    pub(crate) fn is_equivalent(&self, other: &Self) -> bool {
+        let is_equivalent = |pair: (&Self, &Self)| match pair {
+            (Self::Target(a), Self::Target(b)) => a.key == b.key && a.is_equivalent(b),
             _ => false,
         };
-        let (own, others) = (self.each(), other.each());
-        own.len() == others.len() && own.iter().zip(others).all(is_like)
+        let own = self.as_slice();
+        let others = other.as_slice();
+        own.len() == others.len() && own.iter().zip(others).all(is_equivalent)
     }
 }
 

@@ -7,7 +7,7 @@ const SCHEMES: [&str; 2] = ["http://", "https://"];
 /// Any IPv4 address with a port fits.
 const ADDRESS_BYTES: usize = 22;
 
-/// A URL. The short form lacks the job's `metrics_path`, which all methods take as `path`.
+/// A URL. The short form omits the job's `metrics_path`, which all methods take as `path`.
 #[derive(Debug, Clone)]
 pub(crate) enum PackedUrl {
     /// The address is padded with slashes, so addresses compare as their URLs do.
@@ -75,7 +75,7 @@ impl PackedUrl {
     }
 
     /// A byte of the address, to bring it into the CPU's cache.
-    pub(crate) fn some_byte(&self) -> u8 {
+    pub(crate) fn prefetch_byte(&self) -> u8 {
         match self {
             Self::Short { address, .. } => address[ADDRESS_BYTES - 1],
             Self::Whole(url) => url.as_bytes().get(SCHEMES[0].len()).map_or(0, |byte| *byte),
@@ -83,7 +83,8 @@ impl PackedUrl {
     }
 }
 
-/// The start and the end of an address as numbers, which compare faster than bytes and alike.
+/// The first 16 and the last 8 bytes of an address as numbers, which sort like the bytes but
+/// compare faster.
 #[inline]
 fn as_numbers(address: &[u8; ADDRESS_BYTES]) -> (u128, u64) {
     let start = address.first_chunk().copied().unwrap_or_default();

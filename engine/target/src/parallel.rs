@@ -16,7 +16,8 @@ pub(crate) fn map<T: Sync, S, R: Send>(
 ) -> Vec<R> {
     let next = AtomicUsize::new(0);
     let run = || {
-        let (mut state, mut done) = (None, Vec::new());
+        let mut state = None;
+        let mut done = Vec::new();
         loop {
             let number = next.fetch_add(1, Relaxed);
             let Some(batch) = items.chunks(BATCH_ITEMS).nth(number) else {
@@ -25,7 +26,7 @@ pub(crate) fn map<T: Sync, S, R: Send>(
             let state = state.get_or_insert_with(&new_state);
             done.push((
                 number,
-                Vec::from_iter(batch.iter().map(|one| work(state, one))),
+                Vec::from_iter(batch.iter().map(|item| work(state, item))),
             ));
         }
     };
@@ -58,7 +59,7 @@ mod tests {
     fn results_are_in_order_on_any_number_of_threads() {
         let items = Vec::from_iter(0..1_003);
         for threads in [0, 1, 4] {
-            assert_eq!(super::map(&items, threads, || (), |(), one| *one), items);
+            assert_eq!(super::map(&items, threads, || (), |(), item| *item), items);
         }
     }
 }

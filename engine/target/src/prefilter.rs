@@ -43,7 +43,7 @@ impl Prefilter {
                 let mut labels = LabelsBuilder::new();
                 let mut out = LabelWriter::new(&mut labels, Wanted::Named(sources));
                 object.write_labels(*target, &mut out);
-                // If the limit is passed, leave it to the full relabelling to report that.
+                // If the size limit is exceeded, leave it to the full relabelling to report that.
                 let limit = Limit::of_target(&labels);
                 rule.apply_within(&mut labels, limit) != Ok(Verdict::Drop)
             };

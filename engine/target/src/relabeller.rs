@@ -1,15 +1,15 @@
 //! Relabels one discovered target, and builds its URL and final labels.
 
-use crate::compact::Sharing;
+use crate::compact::SettingsInterner;
 use crate::discovered::Defaults;
 use crate::objects::Wanted;
-use crate::outcome::{Large, Outcome};
+use crate::outcome::{LargeTarget, Outcome};
 use crate::prefilter::Prefilter;
 use crate::read_labels::ReadLabels;
 use crate::{
     ADDRESS, CompactTarget, Discovered, Histograms, INTERVAL, Identity, METRICS_PATH, Object,
-    PARAM_PREFIX, RESERVED_PREFIX, SCHEME, TIMEOUT, Target, TargetUrl, UNIX_SOCKET, ZONE, place,
-    size, url,
+    PARAM_PREFIX, RESERVED_PREFIX, SCHEME, TIMEOUT, Target, TargetUrl, UNIX_SOCKET, ZONE,
+    placement_key, size, url,
 };
 use ringscrape_cluster::member::{JobId, ZoneId};
 use ringscrape_cluster::{PlacementKey, Replica, TargetKey};
@@ -19,20 +19,21 @@ use ringscrape_model::relabel::{Limit, Verdict};
 use ringscrape_model::shown::shortened;
 use std::sync::Arc;
 
-/// The longest reason for which a target is invalid. It may quote a label, and each target has one.
+/// The maximum length of the error message of an invalid target. The message may quote a label, and
+/// is stored per target.
 const REASON_BYTES_MAX: usize = 400;
 
 /// How targets are built, apart from their job's settings.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub(crate) struct Form {
+pub(crate) struct BuildOptions {
     pub(crate) identity: Identity,
-    /// Whether a target is kept when other rules give the same one.
-    pub(crate) keeps_equal: bool,
+    /// Whether the existing target is reused if changed rules produce an equal one.
+    pub(crate) reuses_equal_targets: bool,
 }
 
-/// How much an attempt at a target takes into account.
+/// Which labels relabelling builds, and whether it keeps a large target.
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum Pass {
+enum RelabelMode {
     /// Only the discovered labels that can affect it.
     ReadLabels,
     AllLabels,
@@ -43,42 +44,47 @@ enum Pass {
 /// Relabels the targets of one job on one thread.
 pub(crate) struct Relabeller<'a> {
     config: &'a Arc<ScrapeConfig>,
-    form: Form,
-    sharing: Sharing,
+    options: BuildOptions,
+    interner: SettingsInterner,
     defaults: Defaults,
     prefilter: Option<Prefilter>,
-    read: ReadLabels,
+    read_labels: ReadLabels,
     /// Reused, so that most labels need no allocation.
     labels: LabelsBuilder,
 }
 
 impl<'a> Relabeller<'a> {
-    pub(crate) fn new(config: &'a Arc<ScrapeConfig>, form: Form, sharing: Sharing) -> Self {
+    pub(crate) fn new(
+        config: &'a Arc<ScrapeConfig>,
+        options: BuildOptions,
+        sharing: SettingsInterner,
+    ) -> Self {
         Self {
             config,
-            form,
-            sharing,
+            options,
+            interner: sharing,
             defaults: Defaults::of(config),
             prefilter: None,
-            read: ReadLabels::new(&config.relabel_configs),
+            read_labels: ReadLabels::new(&config.relabel_configs),
             labels: LabelsBuilder::new(),
         }
     }
 
     /// Relabels a target, but does not keep a large one.
     pub(crate) fn target(&mut self, discovered: &Discovered) -> Outcome {
-        match self.relabel(discovered, Pass::ReadLabels) {
-            // The limits on size grow with all that was discovered.
-            Outcome::Failed(_) | Outcome::Large(_) if discovered.object.is_some() => {
-                self.relabel(discovered, Pass::AllLabels)
+        match self.relabel(discovered, RelabelMode::ReadLabels) {
+            // The size limits depend on the size of all discovered labels, so try again with all of
+            // them.
+            Outcome::Failed(_) | Outcome::LargeTarget(_) if discovered.object.is_some() => {
+                self.relabel(discovered, RelabelMode::AllLabels)
             }
             outcome => outcome,
         }
     }
 
-    /// Relabels a target. The outcome is never `Large`.
+    /// Relabels a target. The outcome is never `LargeTarget`.
     pub(crate) fn large_target(&mut self, discovered: &Discovered) -> Outcome {
-        self.relabel(discovered, Pass::KeepLarge)
+        self.relabel(discovered, RelabelMode::KeepLarge)
     }
 
     /// Relabels all targets of an object.
@@ -90,24 +96,29 @@ impl<'a> Relabeller<'a> {
         Outcome::of_all(outcomes)
     }
 
-    /// The outcome under this job's settings, of one under settings that relabel alike.
-    pub(crate) fn adopt(&mut self, outcome: &Outcome) -> Outcome {
+    /// Converts an outcome from earlier settings, which must relabel in the same way, to the
+    /// current settings.
+    pub(crate) fn with_current_settings(&mut self, outcome: &Outcome) -> Outcome {
         match outcome {
-            Outcome::Target(target) => {
-                Outcome::Target(Arc::new(target.with_config(self.config, &mut self.sharing)))
-            }
-            Outcome::Several(all) => Outcome::of_all(all.iter().map(|one| self.adopt(one))),
+            Outcome::Target(target) => Outcome::Target(Arc::new(
+                target.with_config(self.config, &mut self.interner),
+            )),
+            Outcome::Several(all) => Outcome::of_all(
+                all.iter()
+                    .map(|outcome| self.with_current_settings(outcome)),
+            ),
             other => other.clone(),
         }
     }
 
-    fn relabel(&mut self, discovered: &Discovered, pass: Pass) -> Outcome {
-        let (config, labels) = (self.config, &mut self.labels);
+    fn relabel(&mut self, discovered: &Discovered, pass: RelabelMode) -> Outcome {
+        let config = self.config;
+        let labels = &mut self.labels;
         let failed =
             |reason: &str| Outcome::failed(discovered, &shortened(reason, REASON_BYTES_MAX));
         let wanted = match pass {
-            Pass::ReadLabels => Wanted::Read(&mut self.read),
-            Pass::AllLabels | Pass::KeepLarge => Wanted::All,
+            RelabelMode::ReadLabels => Wanted::Read(&mut self.read_labels),
+            RelabelMode::AllLabels | RelabelMode::KeepLarge => Wanted::All,
         };
         discovered.write_labels(&self.defaults, wanted, labels);
         let discovered_bytes = size::discovered_bytes(discovered, labels);
@@ -125,8 +136,8 @@ impl<'a> Relabeller<'a> {
             *reason = shortened(reason, REASON_BYTES_MAX).into_owned();
         }
         match size::added_bytes(&target, discovered_bytes) {
-            Ok(added_bytes @ 1..) if pass != Pass::KeepLarge => {
-                return Outcome::Large(Arc::new(Large {
+            Ok(added_bytes @ 1..) if pass != RelabelMode::KeepLarge => {
+                return Outcome::LargeTarget(Arc::new(LargeTarget {
                     discovered: target.discovered,
                     common_key: target.common_key,
                     added_bytes,
@@ -136,8 +147,8 @@ impl<'a> Relabeller<'a> {
             Err(reason) => return failed(&reason),
         }
         let mut keyed = |target| {
-            let target = self.form.identity.apply(target);
-            let compact = CompactTarget::new(target, |settings| self.sharing.share(settings));
+            let target = self.options.identity.apply(target);
+            let compact = CompactTarget::new(target, |settings| self.interner.intern(settings));
             Outcome::Target(Arc::new(compact))
         };
         if config.replica_label.is_empty() {
@@ -150,7 +161,7 @@ impl<'a> Relabeller<'a> {
 
 /// The labels that say how a target is scraped. One pass finds them faster than a search for each.
 #[derive(Default)]
-struct Reserved<'a> {
+struct ReservedLabels<'a> {
     address: &'a str,
     interval: &'a str,
     timeout: &'a str,
@@ -161,7 +172,7 @@ struct Reserved<'a> {
     instance: &'a str,
 }
 
-impl<'a> Reserved<'a> {
+impl<'a> ReservedLabels<'a> {
     fn of(labels: &'a LabelsBuilder) -> Self {
         let mut found = Self::default();
         for (name, value) in labels.iter() {
@@ -190,10 +201,11 @@ fn build(
 ) -> Result<Target, String> {
     let options = config.rules.options();
     if options.lenient_targets {
-        complete(config, labels);
+        apply_lenient_defaults(config, labels);
     }
-    let given = Reserved::of(labels);
-    let (address, scheme) = (given.address, given.scheme);
+    let given = ReservedLabels::of(labels);
+    let address = given.address;
+    let scheme = given.scheme;
     if address.is_empty() {
         return Err("no address: `__address__` is empty after relabel_configs".into());
     }
@@ -216,7 +228,8 @@ fn build(
         timeout_ms = timeout_ms.min(interval_ms);
     }
     if timeout_ms > interval_ms {
-        let (timeout, interval) = (given.timeout, given.interval);
+        let timeout = given.timeout;
+        let interval = given.interval;
         return Err(format!(
             "scrape timeout {timeout} is longer than the scrape interval {interval}"
         ));
@@ -252,7 +265,7 @@ fn build(
         common_key: key,
         job: JobId::new(&config.job_name),
         spot: PlacementKey::new(
-            place(config, &scrape_url, &labels, key),
+            placement_key(config, &scrape_url, &labels, key),
             match config.unit {
                 // One node scrapes all targets of this configuration, so their zones are ignored.
                 Some(_) => ZoneId::NONE,
@@ -275,7 +288,7 @@ fn build(
 
 /// Applies `lenient_targets`: moves the scheme and the path of an address into their labels, and
 /// gives the labels that rules have removed vmagent's defaults.
-fn complete(config: &ScrapeConfig, labels: &mut LabelsBuilder) {
+fn apply_lenient_defaults(config: &ScrapeConfig, labels: &mut LabelsBuilder) {
     let whole = labels.text(ADDRESS).to_owned();
     let (scheme, address, path) = url::split_address(&whole);
     labels.set_text(ADDRESS, address);
@@ -286,7 +299,8 @@ fn complete(config: &ScrapeConfig, labels: &mut LabelsBuilder) {
             labels.set_text(name, default);
         }
     }
-    let (interval_ms, timeout_ms) = (config.scrape_interval_ms, config.scrape_timeout_ms);
+    let interval_ms = config.scrape_interval_ms;
+    let timeout_ms = config.scrape_timeout_ms;
     for (name, ms) in [(INTERVAL, interval_ms), (TIMEOUT, timeout_ms)] {
         if labels.get(name).is_none() {
             labels.set_text(name, &format_duration(ms));

@@ -1,13 +1,12 @@
-//! The targets of one job, which follow its settings and its discovered groups at the cost of what
-//! has changed.
+//! The targets of one job, updated incrementally when its settings or its discovered groups change.
 //!
 //! An update has two steps. [`TargetSet::prepare`] does the slow work on a clone of the set, on any
 //! thread. [`TargetSet::commit`] is quick however much has changed.
 
 use crate::listing::{Delta, Listing, Part};
 use crate::outcome::Outcome;
-use crate::relabeller::Form;
-use crate::size::JobRoom;
+use crate::relabeller::BuildOptions;
+use crate::size::JobCapacity;
 use crate::{
     CompactTarget, FAILED_KEPT_MAX, FailedTarget, Identity, IndexChanges, JobTargets, Target,
     TargetGroup, TargetIndex, TargetList,
@@ -21,27 +20,27 @@ const FAILED_BYTES_MAX: usize = 4 << 20;
 
 /// Up to this many targets are removed and added by `commit`. For more, `prepare` edits a copy of
 /// the index.
-const IN_PLACE_MAX: usize = 5_000;
+const IN_PLACE_CHANGES_MAX: usize = 5_000;
 
 /// A job's targets. Clones share their memory.
 #[derive(Debug, Clone, Default)]
 pub struct TargetSet {
     listing: Arc<Listing>,
     index: Arc<TargetIndex>,
-    left_out: Option<Arc<LeftOut>>,
+    excluded: Option<Arc<ExcludedTargets>>,
 }
 
-/// The targets that are left to other jobs.
+/// The targets that are excluded because another job scrapes them.
 #[derive(Debug)]
-struct LeftOut {
+struct ExcludedTargets {
     keys: Arc<AHashSet<u64>>,
-    /// The index without them.
+    /// The index without the excluded targets.
     rest: TargetIndex,
 }
 
 /// An update that is ready to be committed.
 #[derive(Debug)]
-pub struct Prepared {
+pub struct PreparedUpdate {
     /// The listing that the update starts from, and the one that it leads to.
     from: Arc<Listing>,
     to: Arc<Listing>,
@@ -54,10 +53,10 @@ enum IndexUpdate {
     Replaced(Arc<TargetIndex>, IndexChanges),
 }
 
-impl Prepared {
+impl PreparedUpdate {
     /// Whether the update was made with these settings, apart from the discovery sources.
-    pub fn holds_for(&self, config: &Arc<ScrapeConfig>) -> bool {
-        self.to.holds_for(config)
+    pub fn is_valid_for(&self, config: &Arc<ScrapeConfig>) -> bool {
+        self.to.is_valid_for(config)
     }
 }
 
@@ -65,16 +64,16 @@ impl std::ops::Deref for TargetSet {
     type Target = TargetIndex;
 
     fn deref(&self) -> &TargetIndex {
-        self.left_out
+        self.excluded
             .as_ref()
             .map_or(&self.index, |left| &left.rest)
     }
 }
 
-fn keeping_equal(identity: Identity) -> Form {
-    Form {
+fn reusing_equal_targets(identity: Identity) -> BuildOptions {
+    BuildOptions {
         identity,
-        keeps_equal: true,
+        reuses_equal_targets: true,
     }
 }
 
@@ -87,26 +86,26 @@ impl TargetSet {
         identity: Identity,
         groups: &[Arc<TargetGroup>],
         threads: usize,
-    ) -> Prepared {
-        self.prepare_in(config, keeping_equal(identity), groups, threads)
+    ) -> PreparedUpdate {
+        self.prepare_in(config, reusing_equal_targets(identity), groups, threads)
     }
 
     fn prepare_in(
         &self,
         config: &Arc<ScrapeConfig>,
-        form: Form,
+        form: BuildOptions,
         groups: &[Arc<TargetGroup>],
         threads: usize,
-    ) -> Prepared {
-        let (listing, delta) = self.listing.updated((config, form), groups, threads);
-        let index = if delta.removed.len() + delta.added.len() > IN_PLACE_MAX {
+    ) -> PreparedUpdate {
+        let (listing, delta) = self.listing.updated(config, form, groups, threads);
+        let index = if delta.removed.len() + delta.added.len() > IN_PLACE_CHANGES_MAX {
             let mut index = TargetIndex::clone(&self.index);
             let changes = index.apply(delta, &listing);
             IndexUpdate::Replaced(Arc::new(index), changes)
         } else {
             IndexUpdate::InPlace(delta)
         };
-        Prepared {
+        PreparedUpdate {
             from: self.listing.clone(),
             to: Arc::new(listing),
             index,
@@ -114,12 +113,13 @@ impl TargetSet {
     }
 
     /// Whether the set has not changed since `prepared` was made from it.
-    pub fn accepts(&self, prepared: &Prepared) -> bool {
+    pub fn accepts(&self, prepared: &PreparedUpdate) -> bool {
         Arc::ptr_eq(&self.listing, &prepared.from)
     }
 
-    /// Holds on to what committing `prepared` would free, so that the caller can drop it elsewhere.
-    pub fn made_obsolete_by(&self, prepared: &Prepared) -> impl Send + use<> {
+    /// Returns references to the memory that committing `prepared` would free, so that the caller
+    /// can drop it on another thread.
+    pub fn made_obsolete_by(&self, prepared: &PreparedUpdate) -> impl Send + use<> {
         let is_replaced = matches!(prepared.index, IndexUpdate::Replaced(..));
         (
             self.listing.clone(),
@@ -134,14 +134,17 @@ impl TargetSet {
         identity: Identity,
         groups: &[Arc<TargetGroup>],
     ) -> bool {
-        self.holds_for(config) && self.listing.has(keeping_equal(identity), groups)
+        self.is_valid_for(config)
+            && self
+                .listing
+                .is_built_from(reusing_equal_targets(identity), groups)
     }
 
     /// Applies an update. A small one copies the index if a clone of the set still exists.
     ///
     /// # Panics
     /// BUG: the set does not [accept](TargetSet::accepts) the update.
-    pub fn commit(&mut self, prepared: Prepared) -> IndexChanges {
+    pub fn commit(&mut self, prepared: PreparedUpdate) -> IndexChanges {
         assert!(self.accepts(&prepared), "BUG: the update is outdated");
         self.listing = prepared.to;
         let changes = match prepared.index {
@@ -157,8 +160,8 @@ impl TargetSet {
                 Arc::make_mut(&mut self.index).apply(delta, &self.listing)
             }
         };
-        if let Some(before) = self.left_out.take() {
-            self.leave_out(&Vec::from_iter(before.keys.iter().copied()));
+        if let Some(before) = self.excluded.take() {
+            self.exclude(&Vec::from_iter(before.keys.iter().copied()));
         }
         changes
     }
@@ -171,13 +174,13 @@ impl TargetSet {
         groups: &[Arc<TargetGroup>],
         threads: usize,
     ) -> IndexChanges {
-        self.update_in(config, keeping_equal(identity), groups, threads)
+        self.update_in(config, reusing_equal_targets(identity), groups, threads)
     }
 
     pub(crate) fn update_in(
         &mut self,
         config: &Arc<ScrapeConfig>,
-        form: Form,
+        form: BuildOptions,
         groups: &[Arc<TargetGroup>],
         threads: usize,
     ) -> IndexChanges {
@@ -185,48 +188,48 @@ impl TargetSet {
     }
 
     /// Whether the targets were built with these settings, apart from the discovery sources.
-    pub fn holds_for(&self, config: &Arc<ScrapeConfig>) -> bool {
-        self.listing.holds_for(config)
+    pub fn is_valid_for(&self, config: &Arc<ScrapeConfig>) -> bool {
+        self.listing.is_valid_for(config)
     }
 
     /// Hides the targets with these keys, instead of those that were hidden before. Returns the
     /// keys for which that differs.
-    pub fn leave_out(&mut self, keys: &[u64]) -> Vec<u64> {
+    pub fn exclude(&mut self, keys: &[u64]) -> Vec<u64> {
         let keys = AHashSet::from_iter(keys.iter().copied());
-        let changed: Vec<u64> = match &self.left_out {
+        let changed: Vec<u64> = match &self.excluded {
             Some(before) => before.keys.symmetric_difference(&keys).copied().collect(),
             None => keys.iter().copied().collect(),
         };
         if changed.is_empty() {
             return changed;
         }
-        self.left_out = (!keys.is_empty()).then(|| {
+        self.excluded = (!keys.is_empty()).then(|| {
             let rest = self.index.without(&keys);
             let keys = Arc::new(keys);
-            Arc::new(LeftOut { keys, rest })
+            Arc::new(ExcludedTargets { keys, rest })
         });
         changed
     }
 
     /// All targets that are not [left out](TargetSet::leave_out), in no certain order.
     pub fn iter(&self) -> impl Iterator<Item = &Arc<CompactTarget>> {
-        let hidden = self.left_out.as_ref().map(|left| &left.keys);
-        let all = self.with_left_out();
+        let hidden = self.excluded.as_ref().map(|left| &left.keys);
+        let all = self.iter_with_excluded();
         all.filter(move |target| hidden.is_none_or(|keys| !keys.contains(&target.key.0)))
     }
 
     /// All targets, in no certain order.
-    pub fn with_left_out(&self) -> impl Iterator<Item = &Arc<CompactTarget>> {
-        self.index.claims().along(&self.listing)
+    pub fn iter_with_excluded(&self) -> impl Iterator<Item = &Arc<CompactTarget>> {
+        self.index.conflicts().effective_targets(&self.listing)
     }
 
     /// A snapshot of the targets that are not left out.
     pub fn list(&self) -> TargetList {
         TargetList {
             listing: self.listing.clone(),
-            claims: self.index.claims().clone(),
-            left_out: self.left_out.as_ref().map(|left| left.keys.clone()),
-            given: Vec::new(),
+            conflicts: self.index.conflicts().clone(),
+            excluded_keys: self.excluded.as_ref().map(|left| left.keys.clone()),
+            explicit_targets: Vec::new(),
             len: self.len(),
         }
     }
@@ -269,20 +272,22 @@ impl TargetSet {
             .flat_map(|(group, listed, objects)| {
                 let parts = listed.iter().chain(objects);
                 let parts = parts.filter(|part| part.failed > 0 || part.has_large);
-                parts.flat_map(Part::each).map(move |one| (group, one))
+                parts
+                    .flat_map(Part::each)
+                    .map(move |outcome| (group, outcome))
             });
         let mut admitted = AHashSet::new();
-        parts.filter_map(move |(group, one)| {
+        parts.filter_map(move |(group, outcome)| {
             let config = self.listing.config()?;
-            let (discovered, reason) = match one {
+            let (discovered, reason) = match outcome {
                 Outcome::Failed(failure) => (&failure.discovered, failure.reason.clone()),
-                Outcome::Large(large) if self.listing.admitted(large).is_some() => {
+                Outcome::LargeTarget(large) if self.listing.admitted(large).is_some() => {
                     admitted.insert(large.common_key);
                     return None;
                 }
-                Outcome::Large(large) if !admitted.contains(&large.common_key) => (
+                Outcome::LargeTarget(large) if !admitted.contains(&large.common_key) => (
                     &large.discovered,
-                    JobRoom::new(config).refusal(large.added_bytes),
+                    JobCapacity::new(config).error_message(large.added_bytes),
                 ),
                 _ => return None,
             };
@@ -302,11 +307,12 @@ impl TargetSet {
     ) -> JobTargets {
         let mut seen = AHashSet::with_capacity(self.len());
         let listed = self.listing.targets();
-        let listed = listed.filter(|one| seen.insert((one.common_key, one.spot.replica.index)));
+        let listed = listed
+            .filter(|target| seen.insert((target.common_key, target.placement_key.replica.index)));
         let mut failed_bytes = 0;
-        let failed = self.failed().take(FAILED_KEPT_MAX).take_while(|one| {
+        let failed = self.failed().take(FAILED_KEPT_MAX).take_while(|target| {
             let fits = failed_bytes < FAILED_BYTES_MAX;
-            failed_bytes += one.discovered.byte_len();
+            failed_bytes += target.discovered.byte_len();
             fits
         });
         let discovered = self
@@ -316,7 +322,7 @@ impl TargetSet {
         let others = self.len_without_replicas() + self.dropped_count() + self.failed_count();
         JobTargets {
             targets: listed
-                .filter_map(|one| self.counterpart(one))
+                .filter_map(|target| self.indexed_target_for(target))
                 .map(expand)
                 .collect(),
             dropped: self.list().dropped_up_to(dropped_of_objects_default),

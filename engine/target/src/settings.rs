@@ -1,8 +1,8 @@
 //! Compares a job's settings with the previous ones, to find out how much has to be relabelled.
 
 use crate::Histograms;
-use crate::compact::Sharing;
-use crate::relabeller::{Form, Relabeller};
+use crate::compact::SettingsInterner;
+use crate::relabeller::{BuildOptions, Relabeller};
 use ringscrape_config::ScrapeConfig;
 use std::sync::Arc;
 
@@ -10,69 +10,73 @@ use std::sync::Arc;
 #[derive(Debug, Clone)]
 pub(crate) struct Settings {
     /// The job's settings as given, and without the discovery sources. Targets share the latter.
-    given: Arc<ScrapeConfig>,
+    full_config: Arc<ScrapeConfig>,
     pub(crate) config: Arc<ScrapeConfig>,
-    pub(crate) form: Form,
-    sharing: Sharing,
+    pub(crate) options: BuildOptions,
+    interner: SettingsInterner,
 }
 
 impl Settings {
-    /// The settings that follow `own`, and how they differ from those.
+    /// Returns the new settings, and how they differ from the previous ones in `own`.
     pub(crate) fn after(
         own: Option<&Self>,
         given: &Arc<ScrapeConfig>,
-        form: Form,
-    ) -> (Self, Difference) {
-        let kept = own.filter(|own| own.hold_for(given));
-        let sharing = kept.map(|own| own.sharing.clone()).unwrap_or_default();
+        options: BuildOptions,
+    ) -> (Self, SettingsChange) {
+        let kept = own.filter(|settings| settings.are_valid_for(given));
+        let sharing = kept
+            .map(|settings| settings.interner.clone())
+            .unwrap_or_default();
         let (config, difference) = match kept {
-            Some(own) if own.form == form => (own.config.clone(), Difference::None),
-            Some(own) => (own.config.clone(), Difference::Rules),
+            Some(own) if own.options == options => (own.config.clone(), SettingsChange::None),
+            Some(own) => (own.config.clone(), SettingsChange::Rules),
             None => {
                 let config = without_sources(given);
-                let with_own_rules = |own: &Self| ScrapeConfig {
-                    relabel_configs: own.config.relabel_configs.clone(),
+                let with_own_rules = |settings: &Self| ScrapeConfig {
+                    relabel_configs: settings.config.relabel_configs.clone(),
                     ..config.clone()
                 };
                 let difference = match own {
-                    Some(own) if form.keeps_equal && *own.config == with_own_rules(own) => {
-                        Difference::Rules
+                    Some(own)
+                        if options.reuses_equal_targets && *own.config == with_own_rules(own) =>
+                    {
+                        SettingsChange::Rules
                     }
-                    Some(own) if own.form == form && relabel_alike(&own.config, &config) => {
-                        Difference::Scraping
+                    Some(own) if own.options == options && relabel_alike(&own.config, &config) => {
+                        SettingsChange::Scraping
                     }
-                    _ => Difference::Other,
+                    _ => SettingsChange::Other,
                 };
                 (Arc::new(config), difference)
             }
         };
         let given = given.clone();
         let settings = Self {
-            given,
+            full_config: given,
             config,
-            form,
-            sharing,
+            options,
+            interner: sharing,
         };
         (settings, difference)
     }
 
     /// Whether these are the same settings, apart from the discovery sources.
-    pub(crate) fn hold_for(&self, given: &Arc<ScrapeConfig>) -> bool {
-        Arc::ptr_eq(&self.given, given) || *self.config == without_sources(given)
+    pub(crate) fn are_valid_for(&self, given: &Arc<ScrapeConfig>) -> bool {
+        Arc::ptr_eq(&self.full_config, given) || *self.config == without_sources(given)
     }
 
     pub(crate) fn relabeller(&self) -> Relabeller<'_> {
-        Relabeller::new(&self.config, self.form, self.sharing.clone())
+        Relabeller::new(&self.config, self.options, self.interner.clone())
     }
 }
 
 /// How a job's settings differ from those of the previous listing.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Difference {
+pub(crate) enum SettingsChange {
     None,
-    /// Only in what makes targets of discovered labels, so that some targets may stay the same.
+    /// Only the relabelling rules or the build options differ, so some targets may stay the same.
     Rules,
-    /// Only in what relabelling does not read, such as limits and credentials.
+    /// Only settings that relabelling does not read differ, such as limits and credentials.
     Scraping,
     Other,
 }

@@ -1,4 +1,5 @@
-//! Bounds what a job's settings and rules add to its targets, which is multiplied by their number.
+//! Limits the bytes that a job's settings and rules add to each target, because they are multiplied
+//! by the number of targets.
 
 use crate::{Discovered, Target};
 use ringscrape_config::ScrapeConfig;
@@ -6,13 +7,15 @@ use ringscrape_model::labels::{LabelsBuilder, Value};
 
 /// The size limit of one target's final labels and URL, which each of its samples carries.
 const TARGET_BYTES_MAX: usize = 1 << 20;
-/// A target is large if its job adds more than this to twice what discovery gave.
-const ADDED_BYTES_FREE: usize = 2 << 10;
-/// How much of the labels that targets share counts for each as given by discovery.
+/// A target is *large* if its size exceeds twice that of its discovered labels by more than this.
+const ADDED_BYTES_ALLOWANCE: usize = 2 << 10;
+/// At most this many bytes of the labels that a group's targets share count towards each target's
+/// discovered size.
 const SHARED_BYTES_COUNTED: usize = 8 << 10;
-/// What the large targets of a job may add together, beyond `ADDED_BYTES_FREE` for each.
+/// What the large targets of a job may add together, beyond `ADDED_BYTES_ALLOWANCE` for each.
 const JOB_BYTES_MAX: usize = 32 << 20;
-/// The same for a job of a stored configuration or a monitor, of which there may be thousands.
+/// Like `JOB_BYTES_MAX`, for a job of a stored configuration or a monitor, of which there may be
+/// thousands.
 const STORED_JOB_BYTES_MAX: usize = 1 << 20;
 
 /// The bytes of labels that discovery gave for one target. `labels` are those before relabelling.
@@ -20,7 +23,8 @@ pub(crate) fn discovered_bytes(discovered: &Discovered, labels: &LabelsBuilder) 
     let Some(of) = &discovered.object else {
         return discovered.own.byte_len() + discovered.group.byte_len().min(SHARED_BYTES_COUNTED);
     };
-    let (mut own, mut shared) = (0, 0);
+    let mut own = 0;
+    let mut shared = 0;
     for (name, value) in labels.iter() {
         if let Value::Text(text) = value
             && name.starts_with(crate::META_PREFIX)
@@ -34,7 +38,7 @@ pub(crate) fn discovered_bytes(discovered: &Discovered, labels: &LabelsBuilder) 
     own + shared.min(SHARED_BYTES_COUNTED + shared / of.object.target_count().max(1))
 }
 
-/// What its job has added to `target` beyond `ADDED_BYTES_FREE`; 0 unless that makes it large.
+/// What its job has added to `target` beyond `ADDED_BYTES_ALLOWANCE`; 0 unless that makes it large.
 ///
 /// # Errors
 /// The target is too large by itself.
@@ -49,19 +53,19 @@ pub(crate) fn added_bytes(target: &Target, discovered_bytes: usize) -> Result<u3
             "its labels and URL have {bytes} bytes; at most {TARGET_BYTES_MAX} are allowed"
         ));
     }
-    Ok(bytes.saturating_sub(2 * discovered_bytes + ADDED_BYTES_FREE) as u32)
+    Ok(bytes.saturating_sub(2 * discovered_bytes + ADDED_BYTES_ALLOWANCE) as u32)
 }
 
 /// What the large targets of a job may still add.
-pub(crate) struct JobRoom {
+pub(crate) struct JobCapacity {
     bytes_max: usize,
     bytes: usize,
 }
 
-impl JobRoom {
+impl JobCapacity {
     pub(crate) fn new(config: &ScrapeConfig) -> Self {
         let bytes_max = match config.rules.is_stored() {
-            true => STORED_JOB_BYTES_MAX >> config.relabel_configs.room_halvings(),
+            true => STORED_JOB_BYTES_MAX >> config.relabel_configs.capacity_halvings(),
             false => JOB_BYTES_MAX,
         };
         Self {
@@ -70,23 +74,23 @@ impl JobRoom {
         }
     }
 
-    /// Takes room for a large target.
+    /// Reserves capacity for a large target.
     ///
     /// # Errors
     /// There is not enough left.
-    pub(crate) fn take(&mut self, added_bytes: u32) -> Result<(), String> {
+    pub(crate) fn reserve(&mut self, added_bytes: u32) -> Result<(), String> {
         if self.bytes + added_bytes as usize > self.bytes_max {
-            return Err(self.refusal(added_bytes));
+            return Err(self.error_message(added_bytes));
         }
         self.bytes += added_bytes as usize;
         Ok(())
     }
 
-    pub(crate) fn refusal(&self, added_bytes: u32) -> String {
+    pub(crate) fn error_message(&self, added_bytes: u32) -> String {
         format!(
-            "the job adds {} bytes to its labels and URL; beyond {ADDED_BYTES_FREE} for each, its \
+            "the job adds {} bytes to its labels and URL; beyond {ADDED_BYTES_ALLOWANCE} for each, its \
              targets may together get {}: shorten labels or `params`",
-            added_bytes as usize + ADDED_BYTES_FREE,
+            added_bytes as usize + ADDED_BYTES_ALLOWANCE,
             self.bytes_max
         )
     }

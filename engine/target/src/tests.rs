@@ -418,7 +418,8 @@ fn the_series_hash_covers_the_url_and_the_own_settings() {
         let target = one("", &[("instance", "i"), label], address);
         CompactTarget::from(&*target).series_hash(1)
     };
-    let (timeout, plain) = (("__scrape_timeout__", "1s"), hash(("a", "b"), "h"));
+    let timeout = ("__scrape_timeout__", "1s");
+    let plain = hash(("a", "b"), "h");
     assert_eq!(plain, 116_297_207_621_509_112, "it must never change");
     assert_eq!(hash(timeout, "h"), plain);
     assert_ne!(hash(timeout, "other"), plain);

@@ -34,7 +34,7 @@ impl TargetUrl {
         self.scheme == "https"
     }
 
-    /// Stands for the parts that a target's whole URL implies.
+    /// A placeholder meaning that the parts can be derived from the target's whole URL.
     pub(super) const BLANK: Self = Self {
         scheme: String::new(),
         host: String::new(),
@@ -68,7 +68,7 @@ impl TargetUrl {
 
     /// Whether [`TargetUrl::implied_by`] gives these parts.
     pub(super) fn is_implied_by(&self, whole: &str) -> bool {
-        let own = Plain {
+        let own = PlainUrl {
             scheme: &self.scheme,
             host: &self.host,
             port: self.port,
@@ -96,7 +96,8 @@ impl TargetUrl {
             .strip_prefix(':')
             .is_some_and(|port| !port.is_empty());
         let local = is_local.then(|| format!("127.0.0.1{address}"));
-        let (given, address) = (address, local.as_deref().unwrap_or(address));
+        let given = address;
+        let address = local.as_deref().unwrap_or(address);
         let (host, port, blocked) = match split(address, default_port) {
             Ok((host, port)) => (host, port, None),
             Err(cause) => (
@@ -146,7 +147,7 @@ impl TargetUrl {
 
 /// The parts of a URL that needs no decoding.
 #[derive(PartialEq, Eq)]
-struct Plain<'a> {
+struct PlainUrl<'a> {
     scheme: &'a str,
     host: &'a str,
     port: u16,
@@ -155,14 +156,14 @@ struct Plain<'a> {
 }
 
 /// Splits a URL without validating or decoding it.
-fn split_plain(whole: &str) -> Option<Plain<'_>> {
+fn split_plain(whole: &str) -> Option<PlainUrl<'_>> {
     let (scheme, rest, default_port) = match whole.strip_prefix("http://") {
         Some(rest) => ("http", rest, HTTP_PORT),
         None => ("https", whole.strip_prefix("https://")?, HTTPS_PORT),
     };
     let (authority, path_and_query) = rest.split_at(rest.find('/')?);
     let (host, port) = split_authority(authority);
-    Some(Plain {
+    Some(PlainUrl {
         scheme,
         host,
         port: port.map_or(Some(default_port), |port| port.parse().ok())?,
@@ -238,10 +239,10 @@ fn name(host: &str) -> Result<String, &'static str> {
 /// The whole URL as Go's `URL.String` writes it. `path` and `query` must be encoded.
 pub(super) fn display(scheme: &str, address: &str, path: &str, query: &str) -> String {
     let colon = if scheme.is_empty() { "" } else { ":" };
-    let question = if query.is_empty() { "" } else { "?" };
+    let request = if query.is_empty() { "" } else { "?" };
     let host = percent_encode(address, |b| b"-._~!$&'()*+,;=:[]<>\"".contains(&b));
     // Unlike `format!`, this allocates no more than is needed.
-    [scheme, colon, "//", &host, path, question, query].concat()
+    [scheme, colon, "//", &host, path, request, query].concat()
 }
 
 /// Percent-encodes a path and makes it absolute. An empty path stays empty.
@@ -279,7 +280,7 @@ pub(super) fn split_path(text: &str, params: &str) -> (String, String) {
     } else {
         "&"
     };
-    // vmagent sends signs in a query, such as the braces of a selector, as they are.
+    // vmagent sends special characters in a query, such as the braces of a selector, as they are.
     let own = percent_encode(own, |b| b.is_ascii_graphic());
     ([slash, &encode(path)].concat(), own + both + params)
 }

@@ -1,14 +1,14 @@
 //! Checks the limits of `docs/limits.md`: what is within them runs, and what is beyond them is
-//! refused with its place before it has taken much memory.
+//! refused, with its position in the input, before it has taken much memory.
 
+mod capacity;
 mod counting;
 mod properties;
-mod room;
 
 use counting::measure;
 use ringscrape_config::{Config, read_instance};
 use ringscrape_model::labels::{Labels, LabelsBuilder};
-use ringscrape_model::relabel::{Action, Excess, Limit, RuleConfig, Rules};
+use ringscrape_model::relabel::{Action, Limit, LimitExceeded, RuleConfig, Rules};
 use ringscrape_target::groups::{self, addresses};
 use ringscrape_target::{Discovered, JobTargets, TargetCache, TargetGroup};
 use ringscrape_target::{LabelWriter, Object, ObjectList};
@@ -107,7 +107,7 @@ fn rules_may_neither_copy_too_often_nor_make_too_many_labels() {
     rules[0].replacement = "x".repeat(50_000);
     let result = apply(rules, Labels::default());
     assert!(
-        matches!(result, Err(Excess::Work { rule: 14 })),
+        matches!(result, Err(LimitExceeded::Work { rule: 14 })),
         "{result:?}"
     );
     let map = RuleConfig {
@@ -116,7 +116,10 @@ fn rules_may_neither_copy_too_often_nor_make_too_many_labels() {
         ..RuleConfig::default()
     };
     let labels = Labels::from_pairs(hosts(5_001).into_iter().map(|name| (name, "x")));
-    assert_eq!(apply(vec![map], labels), Err(Excess::Labels { rule: 1 }));
+    assert_eq!(
+        apply(vec![map], labels),
+        Err(LimitExceeded::Labels { rule: 1 })
+    );
 }
 
 #[test]
@@ -128,18 +131,20 @@ fn a_job_keeps_the_first_large_targets_and_counts_the_others() {
     let mut config = (*parse(&job(&keys)).unwrap().scrape_configs[0]).clone();
     let networks = ringscrape_model::networks::Networks::AllButLinkLocal;
     Arc::make_mut(&mut config.rules).networks = Some(Arc::new(networks));
-    let (config, groups, mut cache) = (Arc::new(config), group(300, ""), TargetCache::default());
+    let config = Arc::new(config);
+    let groups = group(300, "");
+    let mut cache = TargetCache::default();
     let (found, used) = measure(|| cache.targets(&config, &groups));
     assert_eq!((found.targets.len(), found.failed_count), (21, 279));
     assert!(used.peak < 2 * MIB, "{used:?}");
     let left_out: Discovered = groups[0].discovered().nth(21).unwrap();
     assert_eq!(
-        left_out.lack_of_room(&config).as_ref(),
+        left_out.capacity_error(&config).as_ref(),
         Some(&found.failed[0].reason)
     );
     let again = cache.targets(&config, &groups).targets;
     assert!(again.len() == 21 && Arc::ptr_eq(&again[19], &found.targets[19]));
-    // A job of the file has more room.
+    // A job of the file has a higher limit.
     assert_eq!(targets(&keys, &groups).targets.len(), 300);
 }
 
@@ -173,7 +178,7 @@ fn an_annotation_times_the_ports_of_a_pod_needs_room_in_the_job() {
             ..TargetGroup::default()
         };
         let first = group.discovered().next().unwrap();
-        assert_eq!(first.lack_of_room(&config).is_some(), is_large);
+        assert_eq!(first.capacity_error(&config).is_some(), is_large);
         assert_eq!(targets(keys, &[Arc::new(group)]).targets.len(), ports);
     }
 }
@@ -191,7 +196,8 @@ fn invalid_targets_keep_no_copies_of_long_labels() {
 #[test]
 fn a_long_label_on_many_targets_is_refused_wherever_it_is_listed() {
     let group = |count, len| {
-        let (hosts, label) = (hosts(count), "x".repeat(len));
+        let hosts = hosts(count);
+        let label = "x".repeat(len);
         format!(r#"[{{"targets": {hosts:?}, "labels": {{"a": "{label}"}}}}]"#)
     };
     let large = group(1_000, 40_000);
@@ -206,7 +212,8 @@ fn a_long_label_on_many_targets_is_refused_wherever_it_is_listed() {
         &["line 3, column 20: 1000 targets"],
         3 * MIB,
     );
-    let (part, extra) = (["target group 0: 1000 targets each get"], ("m", "o"));
+    let part = ["target group 0: 1000 targets each get"];
+    let extra = ("m", "o");
     refuses(|| groups::from_yaml(&large, "o", extra), &part, 2 * MIB);
     let mut bytes = large.clone().into_bytes();
     refuses(|| groups::from_json(&mut bytes, "o", extra), &part, 2 * MIB);

@@ -41,7 +41,8 @@ fn rule() -> impl Strategy<Value = RuleConfig> {
 fn document() -> impl Strategy<Value = (String, usize)> {
     let item = (0..4, 0..30_000_usize, any::<Index>(), 1..60_usize);
     prop::collection::vec(item, 1..12).prop_map(|items| {
-        let (mut text, mut values) = (String::new(), 1);
+        let mut text = String::new();
+        let mut values = 1;
         for (number, (kind, len, earlier, times)) in items.into_iter().enumerate() {
             let alias = format!("*a{} ", earlier.index(number.max(1)));
             let entries =

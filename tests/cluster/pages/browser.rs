@@ -76,7 +76,7 @@ impl Browser {
             let mut bytes = Vec::new();
             self.pipe
                 .read_until(0, &mut bytes)
-                .expect("chromium does not answer");
+                .expect("chromium does not respond");
             bytes.pop().expect("chromium has ended");
             let mut message: Value = serde_json::from_slice(&bytes).expect("a message is not JSON");
             if message["id"] == self.calls {

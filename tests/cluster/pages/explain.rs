@@ -5,7 +5,7 @@ use ringscrape_tests::command::{Output, assert_contains, cli, run};
 use ringscrape_tests::exporter::{Exporter, Page};
 use ringscrape_tests::files::temp_dir;
 use ringscrape_tests::node::{self, Node};
-use ringscrape_tests::recorder::{Answer, Recorder, decode};
+use ringscrape_tests::recorder::{Recorder, ScriptedResponse, decode};
 use ringscrape_tests::{debian, http, wait};
 use serde_json::json;
 use std::net::SocketAddr;
@@ -40,10 +40,10 @@ impl Shop {
         });
         let receiver = Recorder::judging(|request| {
             let series = decode(request).expect("a request can be read");
-            let mut labels = series.iter().flat_map(|one| &one.labels);
+            let mut labels = series.iter().flat_map(|series| &series.labels);
             match labels.any(|(_, value)| value == "unwanted") {
-                true => Answer::status(400).with_body("no such name is allowed"),
-                false => Answer::status(204),
+                true => ScriptedResponse::status(400).with_body("no such name is allowed"),
+                false => ScriptedResponse::status(204),
             }
         });
         let drop = |regex| json!({"action": "drop", "source_labels": ["__name__"], "regex": regex});
@@ -172,7 +172,8 @@ fn any_node_says_what_has_become_of_a_series() {
 #[test]
 fn a_node_that_shows_no_bodies_names_the_rule_but_no_dropped_label() {
     let shop = Shop::start();
-    let (dir, address) = (temp_dir(), ringscrape_tests::net::free_address());
+    let dir = temp_dir();
+    let address = ringscrape_tests::net::free_address();
     ringscrape_tests::files::write_file(
         dir.path().join("c.yml"),
         shop.config.replace("gossip", "local"),

@@ -95,7 +95,8 @@ fn three_clicks_lead_to_the_label_of_a_flood() {
         let known = format!("orders_total{{user_id=\"{MARKUP}\"}} 1\nsmall 1\n");
         Page::text(String::from_iter(large.chain(users).chain([known])))
     });
-    let (recorder, dir) = (Recorder::start(), temp_dir());
+    let recorder = Recorder::start();
+    let dir = temp_dir();
     let config = format!(
         "remote_write: [{{url: '{}'}}]\n\
          scrape_configs: [{{job_name: shop, scrape_interval: 2s, static_configs: {}}}]",

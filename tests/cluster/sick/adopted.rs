@@ -1,4 +1,4 @@
-//! Tests what becomes of a log after a peer has adopted it.
+//! Tests what becomes of a WAL after a peer has adopted it.
 
 use std::sync::atomic::{AtomicU64, Ordering::SeqCst};
 
@@ -9,14 +9,14 @@ use serde_json::{Value, json};
 
 use super::bed::{Bed, LIMIT, NAMES, TARGETS};
 
-fn wait_logs_deleted(bed: &Bed) {
+fn wait_wals_deleted(bed: &Bed) {
     let logs = || std::fs::read_dir(bed.file("a", "data/adopted")).expect("the folder is there");
     wait::until_true("the logs are deleted", LIMIT, || logs().count() == 0);
 }
 
-/// Half of the targets have samples in a's log, then in b's, then in a's again.
+/// Half of the targets have samples in a's WAL, then in b's, then in a's again.
 #[test]
-fn a_start_without_a_cluster_sends_adopted_logs_in_order_with_its_own() {
+fn a_start_without_a_cluster_sends_adopted_wals_in_order_with_its_own() {
     let Some(mut bed) = Bed::new() else { return };
     bed.cut(&NAMES);
     bed.start(0);
@@ -36,11 +36,11 @@ fn a_start_without_a_cluster_sends_adopted_logs_in_order_with_its_own() {
     bed.cut(&[]);
     bed.wait_arrived(0..before);
     bed.wait_arrived(after..bed.scrapes());
-    wait_logs_deleted(&bed);
+    wait_wals_deleted(&bed);
 }
 
 #[test]
-fn a_backlog_without_an_endpoint_moves_with_its_log_and_can_be_assigned_there() {
+fn a_backlog_without_an_endpoint_moves_with_its_wal_and_can_be_assigned_there() {
     let Some(mut bed) = Bed::new() else { return };
     let old: Value = serde_json::from_str(&bed.config(json!({}))).unwrap();
     let mut new = old.clone();
@@ -72,15 +72,15 @@ fn a_backlog_without_an_endpoint_moves_with_its_log_and_can_be_assigned_there() 
     bed.nodes[0].start_alone();
     bed.cut(&[]);
     bed.wait_arrived(0..scraped);
-    wait_logs_deleted(&bed);
+    wait_wals_deleted(&bed);
 }
 
 #[test]
-fn an_adopted_log_gives_way_when_the_nodes_own_reaches_the_size_limit() {
+fn an_adopted_wal_gives_way_when_the_nodes_own_reaches_the_size_limit() {
     static SERIES: AtomicU64 = AtomicU64::new(1);
     let page = |number| {
         let line = |series| format!("x{{n=\"{series}\"}} 0.{number}{series}1\n");
-        // The adopted log must be larger than what the other gains between two measurements.
+        // The adopted WAL must be larger than what the other gains between two measurements.
         let count = if number < TARGETS as u64 {
             500
         } else {
@@ -102,14 +102,14 @@ fn an_adopted_log_gives_way_when_the_nodes_own_reaches_the_size_limit() {
         1.0
     );
     SERIES.store(200, SeqCst);
-    wait_logs_deleted(&bed);
+    wait_wals_deleted(&bed);
     let lost = bed.nodes[0].metric("ringscrape_wal_lost_samples_total", &["retention_bytes"]);
     assert!(lost >= TARGETS as f64, "{lost}");
 }
 
 /// The peer has a rule more, a rule less, and lacks the second endpoint.
 #[test]
-fn a_peer_with_other_settings_sends_a_log_by_the_rules_of_its_writer() {
+fn a_peer_with_other_settings_sends_a_wal_by_the_rules_of_its_writer() {
     let page = |number| format!("x {number}\nsecret 1\nbulk 1\n");
     let Some(mut bed) = Bed::exposing(page) else {
         return;
@@ -147,14 +147,15 @@ fn foreign_and_pending(node: &node::Node) -> (f64, f64) {
     let text = node.send("GET", "/metrics", &[], "").text();
     let sum = |name, labels: &[&str]| sum_of_metric(&text, name, labels);
     let account = |name| sum("ringscrape_remote_storage_books", &[name]);
-    let (logged, pending) = (account("logged"), account("pending"));
+    let logged = account("logged");
+    let pending = account("pending");
     assert_eq!(logged, account("acknowledged") + pending, "{text}");
     let own = sum("prometheus_remote_storage_samples_in_total", &[]);
     (logged - own, pending)
 }
 
 #[test]
-fn the_books_follow_a_log_from_node_to_node() {
+fn the_books_follow_a_wal_from_node_to_node() {
     let Some(mut bed) = Bed::new() else { return };
     let mut left = 0.0;
     bed.cut(&NAMES);
@@ -173,14 +174,14 @@ fn the_books_follow_a_log_from_node_to_node() {
     bed.start(2);
     assert_eq!(foreign_and_pending(&bed.nodes[2]).0, 0.0);
     bed.cut(&[]);
-    wait_logs_deleted(&bed);
+    wait_wals_deleted(&bed);
     let books = || foreign_and_pending(&bed.nodes[0]);
     wait::until_true("they are acknowledged", LIMIT, || books().1 < left);
     assert!(books().0 >= left, "{:?} of {left}", books());
 }
 
 #[test]
-fn a_dead_nodes_backlog_outlasts_its_witness_and_is_cleared_when_the_disk_returns() {
+fn a_dead_nodes_backlog_outlasts_its_monitor_and_is_cleared_when_the_disk_returns() {
     let Some(mut bed) = Bed::new() else { return };
     let stranded = |node: &node::Node| node.metric("ringscrape_cluster_stranded_samples", &[]);
     bed.cut(&NAMES);

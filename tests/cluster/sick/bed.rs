@@ -44,13 +44,16 @@ impl Bed {
 
     /// Like `new`. `page` gets the number of the scrape, which is to be the value of `x`.
     pub(super) fn exposing(page: fn(u64) -> String) -> Option<Self> {
-        let (prometheus, dir) = (Prometheus::start(&[])?, temp_dir());
+        let prometheus = Prometheus::start(&[])?;
+        let dir = temp_dir();
         let scrapes = Arc::new(AtomicU64::new(0));
         let counter = scrapes.clone();
         let exporter = Exporter::start(move |_| Page::text(page(counter.fetch_add(1, SeqCst))));
         let cut = Arc::new(Mutex::new(BTreeSet::new()));
         let status = Arc::new(AtomicU16::new(503));
-        let (is_cut, error, to) = (cut.clone(), status.clone(), prometheus.address);
+        let is_cut = cut.clone();
+        let error = status.clone();
+        let to = prometheus.address;
         let proxy = Server::start(&[Ipv4Addr::LOCALHOST.into()], 0, move |request, stream| {
             let token = request.header("authorization").unwrap_or_default();
             if is_cut

@@ -45,10 +45,8 @@ fn wait_covered(api: &ApiServer, nodes: &[Node], pods: usize, problem: &str) {
 
 /// Starts three nodes. The last one has an API server of its own, which is returned second.
 fn start(dir: &std::path::Path, is_reachable: bool) -> (ApiServer, ApiServer, Vec<Node>) {
-    let (api, mut of_last) = (
-        ApiServer::start(&pods(1..31)),
-        ApiServer::start(&pods(1..31)),
-    );
+    let api = ApiServer::start(&pods(1..31));
+    let mut of_last = ApiServer::start(&pods(1..31));
     if !is_reachable {
         of_last.stop();
     }
@@ -74,7 +72,7 @@ fn start(dir: &std::path::Path, is_reachable: bool) -> (ApiServer, ApiServer, Ve
 fn a_node_that_never_reaches_the_api_server_gets_no_pods() {
     let dir = temp_dir();
     let (api, _closed, nodes) = start(dir.path(), false);
-    let problem = "c has no answer from the discovery of job pods";
+    let problem = "c has no response from the discovery of job pods";
     wait_covered(&api, &nodes, 30, problem);
     let is_member = || nodes[2].send("GET", "/-/ready", &[], "").status == 200;
     wait::until_true("c has joined", LIMIT, is_member);

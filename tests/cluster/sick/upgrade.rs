@@ -8,7 +8,8 @@ use super::bed::{Bed, LIMIT, NAMES, TARGETS};
 
 /// Nodes of the release that are not started yet, and make a tenant of each target.
 fn released() -> Option<Bed> {
-    let (program, mut bed) = (debian::released("f3ba5ddf")?, Bed::new()?);
+    let program = debian::released("f3ba5ddf")?;
+    let mut bed = Bed::new()?;
     let mut config: Value = serde_json::from_str(&bed.config(json!({}))).ok()?;
     config["remote_write"][0]["tenant"] = json!({"label": "instance"});
     for (index, name) in NAMES.into_iter().enumerate() {
@@ -206,7 +207,7 @@ fn upgrade_and_roll_back_in_outage(commit: &str) {
     bed.wait_rounds(2);
     bed.cut(&[]);
     bed.wait_all_arrived();
-    // By then witnesses have asked what became of each backlog.
+    // By then monitors have asked what became of each backlog.
     bed.wait_rounds(8);
     bed.nodes.iter().for_each(assert_no_alarm);
     let status = || bed.nodes[0].command(&["status"]).text();

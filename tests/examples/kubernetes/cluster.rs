@@ -85,7 +85,8 @@ impl Cluster {
     /// The number of targets that the benchmark's scrape jobs discover, and the number kept after
     /// relabelling.
     pub(crate) fn targets(&self) -> (usize, usize) {
-        let (pods, nodes) = (self.pods.len(), self.pods.len() / PODS_PER_NODE);
+        let pods = self.pods.len();
+        let nodes = self.pods.len() / PODS_PER_NODE;
         (2 * nodes + 6 * pods, 2 * nodes + pods / 5)
     }
 

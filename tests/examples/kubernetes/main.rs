@@ -3,7 +3,7 @@
 //!
 //!     cargo run --release -p ringscrape-tests --example kubernetes -- PODS [CHURN_S [PATIENCE_S]]
 //!
-//! `RINGSCRAPE_BIN` and `RINGSCRAPE_TEST_PROMETHEUS` name the binaries. All figures are for the
+//! `RINGSCRAPE_BIN` and `RINGSCRAPE_TEST_PROMETHEUS` name the binaries. All stats are for the
 //! whole process. Discovered targets have a one-day interval, so the CPU time is spent on
 //! discovery; 20 static targets are scraped every second to reveal missed scrapes. In the first row
 //! a final relabel rule drops all targets, which isolates the memory used by discovery.
@@ -30,16 +30,12 @@ fn main() -> io::Result<()> {
             .map_or(Ok(default), |text| text.parse::<u32>())
             .map_err(io::Error::other)
     };
-    let (pods, churn) = (
-        argument(1, 150_000)?,
-        Duration::from_secs(argument(2, 20)?.into()),
-    );
+    let pods = argument(1, 150_000)?;
+    let churn = Duration::from_secs(argument(2, 20)?.into());
     let mut out = io::stdout();
     writeln!(out, "{pods} pods, {}\n", ringscrape().display())?;
-    let (api, exporter) = (
-        ApiServer::start(&[]),
-        Exporter::start(|_| Page::text("m 1\n")),
-    );
+    let api = ApiServer::start(&[]);
+    let exporter = Exporter::start(|_| Page::text("m 1\n"));
     let mut cluster = Cluster::create(pods as usize, &mut api.state());
     let (discovered, kept) = cluster.targets();
     let group = |n| {
@@ -89,7 +85,7 @@ fn main() -> io::Result<()> {
             })
         });
         let [first, all, percent] = [first, all, percent]
-            .map(|one| one.map_or("given up".to_owned(), |one| format!("{one:.1}")));
+            .map(|result| result.map_or("given up".to_owned(), |value| format!("{value:.1}")));
         let [resident, peak] =
             ["VmRSS:", "VmHWM:"].map(|name| trial.running.process.megabytes(name));
         let missed = match engine {
@@ -154,8 +150,9 @@ impl Trial {
     /// 5 s are a warm-up: startup work is still finishing and the first updates are delayed.
     fn churn(&mut self, time: Duration, per_second: f64, replace: &mut dyn FnMut()) -> f64 {
         let [_, percent] = [Duration::from_secs(5), time].map(|time| {
-            let (began, cpu, mut replaced) =
-                (Instant::now(), self.running.process.cpu_seconds(), 0.0);
+            let began = Instant::now();
+            let cpu = self.running.process.cpu_seconds();
+            let mut replaced = 0.0;
             while began.elapsed() < time && self.tick() {
                 while replaced < began.elapsed().as_secs_f64() * per_second {
                     replace();

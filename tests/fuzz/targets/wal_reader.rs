@@ -1,4 +1,4 @@
-//! Fuzzes the write-ahead log reader, which must not panic or exceed its limits.
+//! Fuzzes the WAL reader, which must not panic or exceed its limits.
 #![no_main]
 
 libfuzzer_sys::fuzz_target!(|data: &[u8]| ringscrape_wal::fuzz::reader(data));

@@ -34,8 +34,8 @@ fn config(job: &str, padding: usize) -> String {
     format!("scrape_configs: [{{job_name: {job}}}]\n# {digits}\n")
 }
 
-fn revision(answer: &Response) -> u64 {
-    let tag = answer.header("etag").expect("the answer has an ETag");
+fn revision(response: &Response) -> u64 {
+    let tag = response.header("etag").expect("the answer has an ETag");
     tag.trim_matches('"').parse().expect("it is a number")
 }
 
@@ -113,16 +113,16 @@ fn what_a_majority_stored_outlives_nodes_and_reaches_new_ones() {
     let metric = |net: &Net, name: &str| {
         net.nodes[1].metric(&format!("ringscrape_config_store_{name}"), &[])
     };
-    let figures = |net: &Net| ["up", "from_disk", "entries"].map(|name| metric(net, name));
+    let stats = |net: &Net| ["up", "from_disk", "entries"].map(|name| metric(net, name));
     let entries = list.len() as f64;
     wait::until_true("the store is reported as down", LIMIT, || {
-        figures(&net) == [0.0, 1.0, entries]
+        stats(&net) == [0.0, 1.0, entries]
     });
     assert_eq!(metric(&net, "last_success_timestamp_seconds"), 0.0);
     [0, 2, 3].into_iter().for_each(|node| net.start(node));
     assert_eq!(wait_converged(&net.nodes), list);
     wait::until_true("the store is reported as up", LIMIT, || {
-        figures(&net) == [1.0, 0.0, entries]
+        stats(&net) == [1.0, 0.0, entries]
     });
     assert!(metric(&net, "last_success_timestamp_seconds") > 0.0);
     net.nodes[3].put("a", &config("a2", 0)).expect(200);
@@ -188,7 +188,8 @@ fn only_the_majority_accepts_writes_and_all_resolve_conflicts_alike() {
         wait::until_some("the older configuration keeps the job", LIMIT, || {
             let [first, second] =
                 ["minor", "major"].map(|name| net.nodes[node].config_status(name));
-            let (first, second) = (first?, second?);
+            let first = first?;
+            let second = second?;
             let reason = second["refusals"][0].as_str()?;
             let is_taken = reason.contains("\"shared\"") && reason.contains("\"minor\"");
             let is_all = second["applied"].as_object()?.len() == 3;
@@ -203,7 +204,7 @@ fn only_the_majority_accepts_writes_and_all_resolve_conflicts_alike() {
     assert!(before.missed.is_empty(), "missed: {:?}", before.missed);
     // Only the isolated node's targets may be scraped twice: it cannot know that the other nodes
     // have taken them over.
-    let foreign = before.doubled.keys().find(|one| !own.contains(*one));
+    let foreign = before.doubled.keys().find(|key| !own.contains(*key));
     assert_eq!(foreign, None, "doubled though nobody was cut off from it");
     assert!(before.doubled.len() < TARGETS);
 

@@ -36,7 +36,8 @@ pub(super) fn name(node: usize) -> String {
 impl Net {
     /// Starts the fleet but no nodes yet. Returns `None` if network namespaces are not available.
     pub(super) fn new() -> Option<Self> {
-        let (lan, dir) = (Lan::or_skip(NODES + 1)?, temp_dir());
+        let lan = Lan::or_skip(NODES + 1)?;
+        let dir = temp_dir();
         let host = |number| Place::Host(lan.clone(), number);
         let config = "scraping_service: {enabled: true, kvstore: {store: gossip}}\n";
         let flags = ["--cluster.insecure"];
@@ -89,9 +90,9 @@ impl Net {
         let report = self.fleet.report();
         let off = report["off_grid"].as_array().cloned().unwrap_or_default();
         let of = |field: &str| -> BTreeMap<String, u64> {
-            let count = |one: &Value| {
-                let instance = one["instance"].as_str()?.to_owned();
-                Some((instance, one[field].as_u64().filter(|count| *count > 0)?))
+            let count = |value: &Value| {
+                let instance = value["instance"].as_str()?.to_owned();
+                Some((instance, value[field].as_u64().filter(|count| *count > 0)?))
             };
             off.iter().filter_map(count).collect()
         };

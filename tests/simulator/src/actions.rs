@@ -51,7 +51,8 @@ impl Simulation {
             return;
         };
         running.scraper.note_owners(&self.views);
-        let (true_ms, own_ms) = (unix_ms(self.now), process.moment(self.now).unix_ms);
+        let true_ms = unix_ms(self.now);
+        let own_ms = process.moment(self.now).unix_ms;
         let first_ms = true_ms.min(own_ms) - self.skew_ms();
         let excuse = Excuse {
             cause,

@@ -166,7 +166,7 @@ impl Simulation {
         if differ {
             since.get_or_insert(now);
         } else if let Some(since) = since.take() {
-            self.figures.spread.add(now - since);
+            self.measurements.spread.add(now - since);
         }
     }
 
@@ -185,7 +185,7 @@ impl Simulation {
                 })
             });
             if !counted_on {
-                self.figures.takeovers.add(self.now - at);
+                self.measurements.takeovers.add(self.now - at);
             }
             counted_on && self.now < at + 60 * SECOND
         });
@@ -213,8 +213,8 @@ impl Simulation {
     /// If exactly one node joined or left, measures how many targets moved, and checks that none
     /// moved needlessly.
     fn measure_move(&mut self, before: (ViewId, &View), after: (ViewId, &View)) {
-        let (members_before, members_after) =
-            (self.views.members(before.0), self.views.members(after.0));
+        let members_before = self.views.members(before.0);
+        let members_after = self.views.members(after.0);
         let gone = members_before.iter().filter(|m| !members_after.contains(m));
         let come = members_after.iter().filter(|m| !members_before.contains(m));
         let changed: Vec<NodeId> = gone.chain(come).copied().collect();
@@ -232,7 +232,7 @@ impl Simulation {
         }
         let node = *node;
         let name = crate::process::name(node);
-        let is_full = self.figures.moves < MOVES_MEASURED_FULLY;
+        let is_full = self.measurements.moves < MOVES_MEASURED_FULLY;
         let targets = if is_full {
             &self.world.targets[..]
         } else {
@@ -242,10 +242,8 @@ impl Simulation {
         let mut needless = 0usize;
         for target in targets {
             let job = self.world.jobs[target.job];
-            let (a, b) = (
-                before.1.owner(job, target.key),
-                after.1.owner(job, target.key),
-            );
+            let a = before.1.owner(job, target.key);
+            let b = after.1.owner(job, target.key);
             if a != b {
                 moved += 1;
                 needless += usize::from(a != Some(&*name) && b != Some(&*name));
@@ -253,9 +251,9 @@ impl Simulation {
         }
         let fair = targets.len() as f64 / count as f64;
         let ratio = moved as f64 / fair;
-        self.figures.moves += 1;
+        self.measurements.moves += 1;
         if is_full {
-            self.figures.moved_max = self.figures.moved_max.max(ratio);
+            self.measurements.moved_max = self.measurements.moved_max.max(ratio);
         }
         // Allow for statistical noise when only few targets are checked.
         let most = fair * MOVED_MAX + 6.0 * fair.sqrt() + 6.0;

@@ -81,7 +81,9 @@ impl Assigned {
         });
         let timeline = Timeline::new(timeline.me().clone(), near.collect());
         let before = self.applied.replace(timeline.clone());
-        let is_same = before.as_ref().is_some_and(|one| one.is_same(&timeline));
+        let is_same = before
+            .as_ref()
+            .is_some_and(|other_timeline| other_timeline.is_same(&timeline));
         if is_same && begun(self.applied_ms) == begun(now_ms) {
             return Vec::new();
         }
@@ -95,10 +97,11 @@ impl Assigned {
         before: Option<&Timeline>,
         world: &World,
     ) -> Vec<usize> {
-        let (targets, now_ms) = (world.followed(), self.applied_ms);
+        let targets = world.followed();
+        let now_ms = self.applied_ms;
         let placements: Vec<_> = targets
             .iter()
-            .map(|one| PlacementKey::plain(one.key))
+            .map(|target| PlacementKey::plain(target.key))
             .collect();
         let ownership = Ownership {
             timeline: Some(timeline),

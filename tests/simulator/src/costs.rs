@@ -48,7 +48,7 @@ impl Simulation {
         }
         heavy.push(HeavyTarget::rest(ZoneId::NONE, 0, rest.round() as u32));
         heavy.sort_unstable_by_key(|target| target.key);
-        self.figures.costs_told += 1;
+        self.measurements.costs_told += 1;
         Some(heavy.into())
     }
 
@@ -67,7 +67,7 @@ impl Simulation {
     pub(crate) fn measure_skew(&mut self) {
         for process in &mut self.processes {
             if let Some(running) = &process.running {
-                self.figures.node_time += self.now - running.started;
+                self.measurements.node_time += self.now - running.started;
             }
         }
         let Some((_, view)) = &self.agreement.last else {
@@ -91,9 +91,10 @@ impl Simulation {
             let shares = loads.values().map(|l| load(l) / l.2 / (total / weights));
             shares.fold(0.0, f64::max)
         };
-        let (by_samples, by_targets) = (level(|l| l.0), level(|l| l.1));
-        self.figures.skew = Some((by_samples, by_targets));
-        let have_told = self.figures.costs_told > 0;
+        let by_samples = level(|l| l.0);
+        let by_targets = level(|l| l.1);
+        self.measurements.skew = Some((by_samples, by_targets));
+        let have_told = self.measurements.costs_told > 0;
         if have_told && by_samples > self.shape.skew_max {
             self.breach(
                 format!("a node has {by_samples:.3} times its share of samples"),

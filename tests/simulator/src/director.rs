@@ -92,12 +92,12 @@ impl Simulation {
                 if now >= starts && self.agreement.is_settled {
                     let since_ms = unix_ms(now) + 1_000 + self.skew_ms();
                     self.judge.since_ms.get_or_insert(since_ms);
-                    self.figures.agreed.add(now - starts);
+                    self.measurements.agreed.add(now - starts);
                     let ran = self.processes.iter().filter_map(|p| p.running.as_ref());
                     let ran = ran.map(|running| now - running.started).sum();
-                    let (datagrams, streams) =
-                        (self.figures.datagram_bytes, self.figures.stream_bytes);
-                    self.figures.start = (datagrams, streams, ran);
+                    let datagrams = self.measurements.datagram_bytes;
+                    let streams = self.measurements.stream_bytes;
+                    self.measurements.start = (datagrams, streams, ran);
                     self.director.phase = Phase::Calm { until: now + CALM };
                 } else {
                     self.must_agree(starts);
@@ -105,7 +105,7 @@ impl Simulation {
             }
             Phase::Calm { until } if now >= until => match self.director.rounds.pop_front() {
                 Some(round) => {
-                    self.figures.rounds += 1;
+                    self.measurements.rounds += 1;
                     self.begin(round);
                 }
                 None => {
@@ -123,7 +123,7 @@ impl Simulation {
             Phase::Acting { .. } => {}
             Phase::Settling { since } => {
                 if self.agreement.is_settled {
-                    self.figures.agreed.add(now - since);
+                    self.measurements.agreed.add(now - since);
                     self.judge.end_all(unix_ms(now) + 1_000 + self.skew_ms());
                     self.director.is_unstable = false;
                     self.director.phase = Phase::Calm { until: now + CALM };
@@ -163,7 +163,7 @@ impl Simulation {
     }
 
     pub(crate) fn schedule(&mut self, after: Micros, action: Action) {
-        self.figures.actions += 1;
+        self.measurements.actions += 1;
         self.queue.add(self.now + after, Happening::Do(action));
     }
 

@@ -10,9 +10,9 @@
 //! - `agreement`, `costs`: checking that nodes agree and that the load is even.
 //! - `director`, `faults`, `actions`: scheduling and applying changes and faults.
 //! - `simulation`: the event loop.
-//! - `figures`, `trace`, `notes`: the results.
+//! - `measurements`, `trace`, `notes`: the results.
 //! - `traffic`: the bytes between nodes in steady state.
-//! - `drill`: a second simulation, with discovery, logs, senders and a receiver.
+//! - `drill`: a second simulation, with discovery, WALs, senders and a receiver.
 
 #![forbid(unsafe_code)]
 
@@ -24,9 +24,9 @@ mod costs;
 mod director;
 pub mod drill;
 mod faults;
-mod figures;
 mod judge;
 mod ledger;
+mod measurements;
 mod network;
 mod notes;
 mod process;
@@ -41,7 +41,7 @@ mod traffic;
 mod views;
 mod world;
 
-pub use figures::{Durations, Figures};
+pub use measurements::{Durations, Measurements};
 pub use network::Links;
 pub use shape::{Round, Shape};
 pub use simulation::{Breach, Simulation};

@@ -109,21 +109,21 @@ fn main() -> ExitCode {
     }
     let simulation = Simulation::new(shape(&flags));
     let mut shown = Instant::now();
-    let result = simulation.run(|at, figures| {
+    let result = simulation.run(|at, measurements| {
         if shown.elapsed() > Duration::from_secs(2) {
             shown = Instant::now();
             eprintln!(
                 "{} rounds {} slots {} events {}",
                 text(at),
-                figures.rounds,
-                figures.slots(),
-                figures.events
+                measurements.rounds,
+                measurements.slots(),
+                measurements.events
             );
         }
     });
     match result {
-        Ok(figures) => {
-            let written = write!(std::io::stdout().lock(), "{figures}");
+        Ok(measurements) => {
+            let written = write!(std::io::stdout().lock(), "{measurements}");
             if written.is_ok() {
                 ExitCode::SUCCESS
             } else {

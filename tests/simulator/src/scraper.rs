@@ -25,7 +25,7 @@ pub(crate) struct Scraper {
     /// The time up to which scheduled scrapes have been processed. The node's clock may since have
     /// been set back.
     done_ms: i64,
-    /// Whether scraping is suspended after a pause, until a peer answers.
+    /// Whether scraping is suspended after a pause, until a peer responds.
     pub(crate) is_held: bool,
 }
 
@@ -41,7 +41,8 @@ pub(crate) struct Moment {
 impl Scraper {
     /// Creates the scraper of a process that has just started.
     pub(crate) fn new(
-        (node, life): (NodeId, u32),
+        node: NodeId,
+        life: u32,
         timeline: &Arc<Timeline>,
         views: &mut Views,
         world: &World,

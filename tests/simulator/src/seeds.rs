@@ -57,7 +57,9 @@ impl Seeds {
         let threads = threads.map_or(1, NonZeroUsize::get);
         let seeds = u64::from(self.seed)..u64::from(self.seed) + u64::from(self.seeds);
         let seeds = seeds.filter(|seed| {
-            (self.with.iter()).all(|word| drill::faults_of(*seed).contains(word.as_str()))
+            self.with
+                .iter()
+                .all(|word| drill::faults_of(*seed).contains(word.as_str()))
         });
         let scenarios = match (self.nodes, &self.scenario[..]) {
             (None, _) => vec![None],
@@ -119,7 +121,8 @@ impl Seeds {
 
     /// What to print, and whether all is well.
     fn summary(&self, outcomes: &[Outcome]) -> (String, bool) {
-        let (mut text, mut limits) = (String::new(), BTreeMap::<Limit, Vec<u64>>::new());
+        let mut text = String::new();
+        let mut limits = BTreeMap::<Limit, Vec<u64>>::new();
         for outcome in outcomes {
             for limit in outcome.limits.keys() {
                 limits.entry(*limit).or_default().push(outcome.seed);
@@ -141,7 +144,9 @@ impl Seeds {
                 text += "too often: ";
             }
             let first = &seeds[..seeds.len().min(3)];
-            let lost = outcomes.iter().filter_map(|one| one.limits.get(&limit));
+            let lost = outcomes
+                .iter()
+                .filter_map(|outcome| outcome.limits.get(&limit));
             let lost: usize = lost.sum();
             let _ = writeln!(
                 text,
@@ -152,15 +157,16 @@ impl Seeds {
         let count = |verdict| {
             outcomes
                 .iter()
-                .filter(|one| one.verdict() == verdict)
+                .filter(|outcome| outcome.verdict() == verdict)
                 .count()
         };
-        let (inexact, failed) = (count(Verdict::Inexact), count(Verdict::Failed));
+        let inexact = count(Verdict::Inexact);
+        let failed = count(Verdict::Failed);
         if inexact > drill::inexact_runs_max(outcomes.len()) {
             is_too_often = true;
             text += "too often: late samples or miscounted slots\n";
         }
-        let records: usize = outcomes.iter().map(|one| one.records).sum();
+        let records: usize = outcomes.iter().map(|outcome| outcome.records).sum();
         let _ = writeln!(
             text,
             "{} seeds, {records} records, {inexact} seeds inexact, {failed} seeds failed",

@@ -3,9 +3,9 @@
 use crate::actions::Action;
 use crate::agreement::Agreement;
 use crate::director::Director;
-use crate::figures::Figures;
 use crate::judge::{Judge, unix_ms};
 use crate::ledger::Ledger;
+use crate::measurements::Measurements;
 use crate::network::{Network, NodeId};
 use crate::notes::view_note;
 use crate::process::{Process, Running, SOCKET_DATAGRAMS_MAX, name, node_at};
@@ -39,7 +39,7 @@ pub struct Simulation {
     pub(crate) judge: Judge,
     pub(crate) director: Director,
     pub(crate) agreement: Agreement,
-    pub(crate) figures: Figures,
+    pub(crate) measurements: Measurements,
     pub(crate) trace: Trace,
     pub(crate) breach: Option<Breach>,
     /// Caches the index of each target's owner, for the target assignment with this ID.
@@ -123,10 +123,10 @@ impl Simulation {
             judge: Judge::default(),
             director: Director::new(&shape, random.fork()),
             agreement: Agreement::default(),
-            figures: Figures {
+            measurements: Measurements {
                 nodes: shape.nodes,
                 targets: shape.targets,
-                ..Figures::default()
+                ..Measurements::default()
             },
             trace: Trace::new(count),
             breach: None,
@@ -152,14 +152,14 @@ impl Simulation {
     /// The first guarantee that was broken.
     pub fn run(
         mut self,
-        mut progress: impl FnMut(Micros, &Figures),
-    ) -> Result<Figures, Box<Breach>> {
+        mut progress: impl FnMut(Micros, &Measurements),
+    ) -> Result<Measurements, Box<Breach>> {
         while let Some((at, happening)) = self.queue.take() {
             self.now = at;
-            self.figures.events += 1;
-            if self.figures.events.is_multiple_of(1 << 16) {
-                self.figures.tally = self.judge.tally.clone();
-                progress(at, &self.figures);
+            self.measurements.events += 1;
+            if self.measurements.events.is_multiple_of(1 << 16) {
+                self.measurements.tally = self.judge.tally.clone();
+                progress(at, &self.measurements);
             }
             self.handle(happening);
             if let Some(breach) = self.breach.take() {
@@ -173,11 +173,11 @@ impl Simulation {
         if let Some(breach) = self.breach.take() {
             return Err(Box::new(breach));
         }
-        self.figures.duration = self.now;
-        self.figures.tally = self.judge.tally;
-        self.figures.views = self.views.count();
-        self.figures.trace = self.trace.digest();
-        Ok(self.figures)
+        self.measurements.duration = self.now;
+        self.measurements.tally = self.judge.tally;
+        self.measurements.views = self.views.count();
+        self.measurements.trace = self.trace.digest();
+        Ok(self.measurements)
     }
 
     pub(crate) fn handle(&mut self, happening: Happening) {
@@ -267,7 +267,7 @@ impl Simulation {
     }
 
     fn send(&mut self, from: NodeId, address: std::net::SocketAddr, bytes: Vec<u8>) {
-        self.figures.datagram_bytes += bytes.len() as u64;
+        self.measurements.datagram_bytes += bytes.len() as u64;
         let Some(to) = node_at(address).filter(|to| *to < self.processes.len()) else {
             return;
         };
@@ -306,7 +306,8 @@ impl Simulation {
             Event::TimelineChanged => {
                 let timeline = running.node.timeline().clone();
                 let before = scraper.views().to_vec();
-                let (ledger, views) = (&mut self.ledger, &mut self.views);
+                let ledger = &mut self.ledger;
+                let views = &mut self.views;
                 scraper.switch(&timeline, moment, ledger, views, &self.world);
                 if before != scraper.views() {
                     let note = view_note(scraper, &self.views);
@@ -320,7 +321,7 @@ impl Simulation {
             } => {
                 process.stored_incarnation = *incarnation;
                 let is_accused = matches!(reason, Death::Accused { .. });
-                self.figures.false_accusations += u64::from(is_accused);
+                self.measurements.false_accusations += u64::from(is_accused);
                 self.note_harm(id, "found dead");
             }
             Event::IncarnationRaised(incarnation) => process.stored_incarnation = *incarnation,
@@ -332,7 +333,7 @@ impl Simulation {
             Event::GoOn => {
                 scraper.is_held = false;
             }
-            Event::Agreed { after_ms, .. } => self.figures.proposals.add(after_ms * MILLI),
+            Event::Agreed { after_ms, .. } => self.measurements.proposals.add(after_ms * MILLI),
             Event::Refused(refusal) => {
                 let what = format!("node-{id} is refused: {refusal}");
                 self.breach(what, &[id]);
@@ -358,7 +359,8 @@ impl Simulation {
         };
         let now = process.clock.now(self.now);
         let mut scraper = Scraper::new(
-            (id, process.life),
+            id,
+            process.life,
             node.timeline(),
             &mut self.views,
             &self.world,
@@ -398,7 +400,7 @@ impl Simulation {
                     .scraper
                     .advance(moment, &mut self.ledger, &self.views, &self.world);
             }
-            self.figures.node_time += self.now - running.started;
+            self.measurements.node_time += self.now - running.started;
             self.trace.note(self.now, id, why.to_owned());
         }
     }

@@ -18,12 +18,12 @@ pub(crate) struct Streams {
 
 #[derive(Debug)]
 struct Line {
-    asker: NodeId,
-    asker_life: u32,
+    requester: NodeId,
+    requester_life: u32,
     answerer: NodeId,
     answerer_life: u32,
     asking: Option<Stream>,
-    answering: Option<Stream>,
+    responding: Option<Stream>,
     /// If set, the stream breaks after this many more frames.
     frames_left: Option<u32>,
     is_join: bool,
@@ -33,11 +33,11 @@ struct Line {
     is_done: bool,
 }
 
-/// The retry interval for a join address that did not answer, until `JOIN_PATIENCE` is over.
+/// The retry interval for a join address that did not respond, until `JOIN_PATIENCE` is over.
 const JOIN_RETRY: Micros = SECOND / 4;
 /// The timeout of a stream, from when it is opened.
 const PATIENCE: Micros = 3 * SECOND;
-/// How long a node waits for join addresses that do not answer.
+/// How long a node waits for join addresses that do not respond.
 const JOIN_PATIENCE: Micros = 2 * SECOND;
 /// The interval at which a node contacts its join addresses again.
 const REJOIN: Micros = 15 * SECOND;
@@ -46,29 +46,29 @@ const JOIN_ADDRESSES: usize = 4;
 
 impl Simulation {
     /// A node opens a stream.
-    pub(crate) fn open(&mut self, asker: NodeId, to: SocketAddr, meant: &str) {
+    pub(crate) fn open(&mut self, requester: NodeId, to: SocketAddr, meant: &str) {
         let count = self.processes.len();
         let Some(answerer) = node_at(to).filter(|to| *to < count) else {
             return;
         };
-        self.figures.exchanges += 1;
+        self.measurements.exchanges += 1;
         self.streams.opened += 1;
         let id = self.streams.opened;
         let line = Line {
-            asker,
-            asker_life: self.processes[asker].life,
+            requester,
+            requester_life: self.processes[requester].life,
             answerer,
             answerer_life: self.processes[answerer].life,
             asking: None,
-            answering: None,
+            responding: None,
             frames_left: self.network.stream_fails_after(),
             is_join: meant.is_empty(),
             meant: meant.to_owned(),
             is_done: false,
         };
         self.streams.open.insert(id, line);
-        let there = self.network.frame(asker, answerer, self.now);
-        let back = there.and_then(|at| self.network.frame(answerer, asker, at));
+        let there = self.network.frame(requester, answerer, self.now);
+        let back = there.and_then(|at| self.network.frame(answerer, requester, at));
         let is_there = self.processes[answerer].running.is_some();
         match back {
             // The node is not running, so the connection is refused.
@@ -89,15 +89,17 @@ impl Simulation {
         let Some(line) = self.streams.open.get_mut(&id) else {
             return;
         };
-        let asker = line.asker;
-        if self.processes[asker].life != line.asker_life || !self.processes[asker].is_up() {
+        let requester = line.requester;
+        if self.processes[requester].life != line.requester_life
+            || !self.processes[requester].is_up()
+        {
             self.streams.open.remove(&id);
             return;
         }
-        let asked = self.drive(asker, |node, now, _| node.ask(Purpose::Exchange, now));
+        let asked = self.drive(requester, |node, now, _| node.ask(Purpose::Exchange, now));
         if let Some((mut stream, frame)) = asked {
             if let Some(line) = self.streams.open.get_mut(&id) {
-                stream.set_meant(&line.meant);
+                stream.set_expected_peer(&line.meant);
                 line.asking = Some(stream);
             }
             self.send_frame(id, true, frame);
@@ -108,7 +110,7 @@ impl Simulation {
         let Some(line) = self.streams.open.get_mut(&id) else {
             return;
         };
-        self.figures.stream_bytes += bytes.len() as u64;
+        self.measurements.stream_bytes += bytes.len() as u64;
         match &mut line.frames_left {
             Some(0) => {
                 self.stream_over(id);
@@ -118,9 +120,9 @@ impl Simulation {
             None => {}
         }
         let (from, to) = if to_answerer {
-            (line.asker, line.answerer)
+            (line.requester, line.answerer)
         } else {
-            (line.answerer, line.asker)
+            (line.answerer, line.requester)
         };
         if let Some(at) = self.network.frame(from, to, self.now) {
             self.queue.add(at, Happening::Frame(id, to_answerer, bytes));
@@ -135,7 +137,7 @@ impl Simulation {
         let (node, life) = if is_answerer {
             (line.answerer, line.answerer_life)
         } else {
-            (line.asker, line.asker_life)
+            (line.requester, line.requester_life)
         };
         self.trace
             .happened(self.now, b'f', [id, node as u64], &bytes);
@@ -149,7 +151,7 @@ impl Simulation {
             return;
         }
         let mut stream = if is_answerer {
-            line.answering.take().unwrap_or_else(Stream::answering)
+            line.responding.take().unwrap_or_else(Stream::answering)
         } else {
             let Some(stream) = line.asking.take() else {
                 return;
@@ -169,7 +171,7 @@ impl Simulation {
         };
         if let Some(line) = self.streams.open.get_mut(&id) {
             let end = if is_answerer {
-                &mut line.answering
+                &mut line.responding
             } else {
                 &mut line.asking
             };
@@ -203,20 +205,21 @@ impl Simulation {
         let Some(line) = self.streams.open.remove(&id) else {
             return;
         };
-        let process = &mut self.processes[line.asker];
+        let process = &mut self.processes[line.requester];
         let running = process
             .running
             .as_mut()
-            .filter(|_| process.life == line.asker_life);
+            .filter(|_| process.life == line.requester_life);
         if let Some(running) = running.filter(|_| line.is_join) {
             if !line.is_done && self.now + JOIN_RETRY < running.started + JOIN_PATIENCE {
-                let again = Happening::RetryJoin(line.asker, line.asker_life, line.answerer);
+                let again =
+                    Happening::RetryJoin(line.requester, line.requester_life, line.answerer);
                 self.queue.add(self.now + JOIN_RETRY, again);
                 return;
             }
             running.joining = running.joining.saturating_sub(1);
             if running.joining == 0 {
-                let over = Happening::JoinOver(line.asker, line.asker_life);
+                let over = Happening::JoinOver(line.requester, line.requester_life);
                 self.queue.add(self.now, over);
             }
         }
@@ -236,8 +239,8 @@ impl Simulation {
         }
         let later = self.now + REJOIN + self.random.below(SECOND);
         self.queue.add(later, Happening::Join(id, life));
-        // Choose the join addresses like a slightly outdated DNS answer: some running nodes and one
-        // that is down.
+        // Choose the join addresses like a slightly outdated DNS response: some running nodes and
+        // one that is down.
         let is_up = |node: &NodeId| self.processes[*node].running.is_some();
         let others = (0..self.processes.len()).filter(|node| *node != id);
         let (mut up, mut down): (Vec<NodeId>, Vec<NodeId>) = others.partition(is_up);

@@ -13,7 +13,7 @@ pub(crate) struct Trace {
     of_nodes: Vec<VecDeque<(Micros, String)>>,
 }
 
-/// The number of log messages kept for each node.
+/// The number of WAL messages kept for each node.
 const NOTES_MAX: usize = 60;
 
 impl Trace {
@@ -35,7 +35,7 @@ impl Trace {
         self.hasher.update(bytes);
     }
 
-    /// Adds a human-readable note to a node's log, and to the hash.
+    /// Adds a human-readable note to a node's WAL, and to the hash.
     pub(crate) fn note(&mut self, at: Micros, node: NodeId, text: String) {
         self.happened(at, b'n', [node as u64, 0], text.as_bytes());
         let notes = &mut self.of_nodes[node];

@@ -35,11 +35,16 @@ pub fn steady_traffic(nodes: usize, jobs: u64) -> Result<Traffic, Box<Breach>> {
         ..Shape::small(1, nodes)
     });
     let mut checks = Vec::from_iter((0..nodes).map(|_| Checks::<()>::new(false, 0)));
-    let (measured, mut before, mut report_bytes) = (healthy(jobs), 0, 0);
-    let sent = |one: &Simulation| one.figures.datagram_bytes + one.figures.stream_bytes;
+    let measured = healthy(jobs);
+    let mut before = 0;
+    let mut report_bytes = 0;
+    let sent = |simulation: &Simulation| {
+        simulation.measurements.datagram_bytes + simulation.measurements.stream_bytes
+    };
     for at in (0..UNTIL).step_by(100 * MILLI as usize) {
         if at == FROM {
-            (before, report_bytes) = (sent(&simulation), 0);
+            before = sent(&simulation);
+            report_bytes = 0;
         }
         simulation.run_until(at)?;
         for (id, checks) in checks.iter_mut().enumerate() {
@@ -54,7 +59,8 @@ pub fn steady_traffic(nodes: usize, jobs: u64) -> Result<Traffic, Box<Breach>> {
                 }
                 checks.conclude(
                     asked,
-                    (&own, &vec![Some(&own); asked.count]),
+                    &own,
+                    &vec![Some(&own); asked.count],
                     false,
                     at / MILLI,
                 );
@@ -112,13 +118,13 @@ impl Simulation {
         let reply = encode(serde_json::json!(
             own.clone().without_jobs_like(&own.digests())
         ));
-        let question = Purpose::Question(name(peer).into(), request);
+        let request = Purpose::Question(name(peer).into(), request);
         let frames = || {
-            let mut answering = Stream::answering();
-            let (mut asking, hello) = self.drive(id, |node, now, _| node.ask(question, now))?;
+            let mut responding = Stream::answering();
+            let (mut asking, hello) = self.drive(id, |node, now, _| node.ask(request, now))?;
             let welcome = self
                 .drive(peer, |node, now, out| {
-                    node.take(&mut answering, &hello, now, out)
+                    node.take(&mut responding, &hello, now, out)
                 })?
                 .send?;
             let request = self
@@ -127,12 +133,12 @@ impl Simulation {
                 })?
                 .send?;
             let reply = self.drive(peer, |node, now, out| {
-                node.take(&mut answering, &request, now, out);
-                node.verdict(&mut answering, Ok(Some(reply)), now)
+                node.take(&mut responding, &request, now, out);
+                node.verdict(&mut responding, Ok(Some(reply)), now)
             })?;
             Some([hello, welcome, request, reply])
         };
-        let frames = frames().expect("BUG: a healthy node does not answer");
+        let frames = frames().expect("BUG: a healthy node does not respond");
         frames.iter().map(Vec::len).sum()
     }
 }

@@ -8,19 +8,19 @@ fn all_pass(run: fn(u64, bool) -> Outcome, seeds: impl IntoIterator<Item = u64>)
     let outcomes = Vec::from_iter(seeds.into_iter().map(|seed| run(seed, false)));
     let failed = outcomes
         .iter()
-        .filter(|one| one.verdict() != Verdict::Passed);
+        .filter(|outcome| outcome.verdict() != Verdict::Passed);
     let report = String::from_iter(failed.map(Outcome::to_string));
     assert!(report.is_empty(), "{report}");
     outcomes
 }
 
-/// Two seeds in which a log moves while a node is away, two in which a node that cannot send is
-/// reloaded, and one with a reload between two questions. In 20674, a node resumes just after a
+/// Two seeds in which a WAL moves while a node is away, two in which a node that cannot send is
+/// reloaded, and one with a reload between two requests. In 20674, a node resumes just after a
 /// takeover, with targets that are about to move. In 1221, a job's old settings return briefly.
 /// In 194, a node takes itself for the first owner, and another begins sooner.
 const RARE: &[u64] = &[
     194, 5761, 6014, 995, 1345, 7024, 20674, 1221,
-    11000034,  // A node is killed just after its log has been adopted.
+    11000034,  // A node is killed just after its WAL has been adopted.
     11000657,  // A node leaves with the last scrapes of targets that it has not found.
     11000715,  // A new node is the first owner after all have stopped in an outage.
     12000890,  // A node resumes just as its peers take over, and both count missed slots.
@@ -29,7 +29,7 @@ const RARE: &[u64] = &[
     12001298,  // A target is removed while its node is paused.
     12001423,  // New labels hold for a moment, in which their owner has found nothing.
     20002099,  // A node is removed while all are stopped with their backlogs.
-    30009222,  // A new node founds the cluster in an outage, before the killed ones return.
+    30009222,  // A new node bootstraps the cluster in an outage, before the killed ones return.
     30012198,  // The same, while only some requests fail.
     163544348, // Two nodes take a target over in an outage, and one makes up for a missed slot.
     188568850, // A removed target is lent to one node twice, and moves on.
@@ -37,7 +37,7 @@ const RARE: &[u64] = &[
     42012783,  // A restarted node hands over an old scrape whose next slot was its own.
     218985918, // Labels change three times in four seconds, while their nodes leave.
     233528390, // A restarted node that cannot reach its targets finds them minutes later.
-    245318201, // A node is killed just after it has adopted a log, which both then send.
+    245318201, // A node is killed just after it has adopted a WAL, which both then send.
     102495721, // A node crashes again and again while its disk is full.
     86500682,  // A node resumes just before the next owner's first slot.
     86500650,  // New labels hold for a moment, and their only scrape is lost in a crash.
@@ -49,108 +49,108 @@ const RARE_SHAPED: &[u64] = &[
     167345921, // A paused node's results are late targets, and its peers have markers for them.
     167346798, // The same during a reload.
     86500394,  // A target is removed between its last scrape and its handover.
-    77001507,  // All stop, and one disk has room again just too late for the checkpoint.
+    77001507,  // All stop, and one disk has space again just too late for the checkpoint.
     7101384,   // A promise of inputs comes back to the node that has made it.
-    1077,      // Two clusters are founded after a restart of all nodes, and scrape one slot each.
-    285,       // A removed target with timestamps of its own is revived on another node.
-    621,       // A node that keeps crashing hands over targets that it has not scraped again.
-    990,       // It reads the first scrape of a target from its log.
-    1655,      // An old series shows again in a target that has come without a handover.
-    1894,      // The same after a restart of all nodes.
-    645,       // All nodes are killed, and one never returns.
-    1846,      // All stop, and one never returns.
-    44457566,  // The first node with new labels finds no targets.
-    500949,    // A total goes on after its earlier results were lost with their adopter's disk.
-    20302127,  // A node resumes after a crash of which its disk has no trace.
-    8321917,   // All stop after a target has moved whose scrapes had failed.
-    8322164,   // A node is paused before its peers know that its join is agreed.
-    4176,      // All stop, and one cannot save its checkpoint.
-    771,       // A node that joins ends the results of a paused one.
-    1033,      // The markers for a dead node wait in several tenants.
-    2813,      // A node is killed just after a handover.
-    3143,      // It has handed all its targets over.
-    1139,      // A sample that waits for `dedup_interval` passes through a third node.
-    2550,      // A handover is passed on by the node that then gets the target.
-    4323,      // A node hands over a target that it has had long before.
-    7533,      // A target's next owner changes during its handover.
-    5380,      // A node restarts twice, and has lost its targets the first time.
-    2144,      // A disk has room again, and records that the rules have read are rewritten.
-    3510,      // A paused node's late handover must not make downsampling send more.
-    7906,      // A node leaves while another restarts.
-    8820,      // A node leaves with a handover whose target it has not got.
-    465,       // A target is removed during its handover.
-    126,       // All stop, and the first that is back hands on targets whose inputs it still lacks.
-    252,       // The next owner scrapes while the last ones are stopping.
-    2947,      // The next owners are agreed while the last one is stopping.
-    3091,      // All stop between a handover and the next scrape.
-    4442,      // All stop, and a target's first input appears meanwhile.
-    6848,      // A node is to hand over a target that it has kept, and that another scrapes.
-    8338,      // One of the last owners stops late, and gives up its disk.
-    6,         // Series appear in targets with new labels.
-    547,       // A handed-over target is ended without a scrape.
-    7568,      // A node that was killed as all stopped goes on with targets that others have kept.
-    6524,      // A node is killed while scrapes wait for their inputs.
-    8333,      // A node that was killed long before returns when all have stopped.
-    11609,     // So does a paused one.
-    8168,      // All are killed, and a new node is among the first to start.
-    6098,      // A job's old labels return after one slot, and handovers come back early or late.
-    17477,     // The only owner gives up its jobs before the next ones begin.
-    20459,     // A handed-over target is ended without a scrape, and revived much later.
-    1393,      // Targets with new labels move on while a node that has left is still being asked.
-    1618,      // A removed target is revived before its markers are due.
-    20045,     // A handover arrives just after its change of settings has been called off.
-    7485,      // A node whose last inputs have left closes several intervals at once.
-    7587,      // A node leaves just as a new target begins to wait.
-    9507,      // A node steps back while another restarts.
-    4058,      // A value that waits for `dedup_interval` is handed to a node that crashes.
-    4701,      // The second copy of a handover ends a target that is being removed.
-    8710,      // A handover is passed on just after the end of an interval.
-    4549,      // The only peer with the new labels has found no targets.
-    6783,      // A handover goes astray some time after a pause.
-    8997,      // All stop while a new target waits for a restarted node that has logged nothing.
-    7000,      // Some time after a kill, targets come back before their next owner has had a slot.
-    6808478,   // A target comes back to the node that gave its inputs to one that crashed.
-    20000201,  // A node is paused just as it gets its targets back after a restart.
-    20000286,  // A target is handed twice to a node that does not get it.
-    20000988,  // A removed target without markers has the value 0.
-    20001069,  // A removed target is ended while its previous owner scrapes it again.
-    20001652,  // After a restart of all, a node is late to find a target that another has had.
-    20002099,  // A node leaves for good just after a restart of all.
-    23428622,  // A new node begins while the last owners try to flush their backlogs.
-    30004493,  // An assignment of a kept target is called off.
-    30018188,  // The next owners have all left just before the last one.
-    31001361,  // A node leaves while it waits for promised inputs.
-    31001965,  // Two peers with the new labels have not found the targets.
-    31003114,  // Former labels return after the node that ended them has left.
-    32002828,  // Two clusters are founded, and merge at once.
-    32004383,  // A node revives a target of one that has left, and is killed 28 s later.
-    34000026,  // A node that has just resumed takes targets over, and gives them back.
-    34000087,  // A node is killed just after a restart of all.
-    34001806,  // A target is first scraped just after a leave, and its node is killed 11 s later.
-    34001898,  // All stop just after a takeover.
-    35000611,  // A target is given back in the millisecond of its scrape.
-    35003389,  // The last owner is the first to scrape a target.
-    35005129,  // A node returns from a crash just as all others stop.
-    35005266,  // A disk with a backlog is lost just after a restart.
-    35008463,  // A new node joins while the last owners are stopping.
+    1077, // Two clusters are bootstrapped after a restart of all nodes, and scrape one slot each.
+    285,  // A removed target with timestamps of its own is revived on another node.
+    621,  // A node that keeps crashing hands over targets that it has not scraped again.
+    990,  // It reads the first scrape of a target from its WAL.
+    1655, // An old series shows again in a target that has come without a handover.
+    1894, // The same after a restart of all nodes.
+    645,  // All nodes are killed, and one never returns.
+    1846, // All stop, and one never returns.
+    44457566, // The first node with new labels finds no targets.
+    500949, // A total goes on after its earlier results were lost with their adopter's disk.
+    20302127, // A node resumes after a crash of which its disk has no trace.
+    8321917, // All stop after a target has moved whose scrapes had failed.
+    8322164, // A node is paused before its peers know that its join is agreed.
+    4176, // All stop, and one cannot save its checkpoint.
+    771,  // A node that joins ends the results of a paused one.
+    1033, // The markers for a dead node wait in several tenants.
+    2813, // A node is killed just after a handover.
+    3143, // It has handed all its targets over.
+    1139, // A sample that waits for `dedup_interval` passes through a third node.
+    2550, // A handover is passed on by the node that then gets the target.
+    4323, // A node hands over a target that it has had long before.
+    7533, // A target's next owner changes during its handover.
+    5380, // A node restarts twice, and has lost its targets the first time.
+    2144, // A disk has space again, and records that the rules have read are rewritten.
+    3510, // A paused node's late handover must not make downsampling send more.
+    7906, // A node leaves while another restarts.
+    8820, // A node leaves with a handover whose target it has not got.
+    465,  // A target is removed during its handover.
+    126,  // All stop, and the first that is back hands on targets whose inputs it still lacks.
+    252,  // The next owner scrapes while the last ones are stopping.
+    2947, // The next owners are agreed while the last one is stopping.
+    3091, // All stop between a handover and the next scrape.
+    4442, // All stop, and a target's first input appears meanwhile.
+    6848, // A node is to hand over a target that it has kept, and that another scrapes.
+    8338, // One of the last owners stops late, and gives up its disk.
+    6,    // Series appear in targets with new labels.
+    547,  // A handed-over target is ended without a scrape.
+    7568, // A node that was killed as all stopped goes on with targets that others have kept.
+    6524, // A node is killed while scrapes wait for their inputs.
+    8333, // A node that was killed long before returns when all have stopped.
+    11609, // So does a paused one.
+    8168, // All are killed, and a new node is among the first to start.
+    6098, // A job's old labels return after one slot, and handovers come back early or late.
+    17477, // The only owner gives up its jobs before the next ones begin.
+    20459, // A handed-over target is ended without a scrape, and revived much later.
+    1393, // Targets with new labels move on while a node that has left is still being asked.
+    1618, // A removed target is revived before its markers are due.
+    20045, // A handover arrives just after its change of settings has been called off.
+    7485, // A node whose last inputs have left closes several intervals at once.
+    7587, // A node leaves just as a new target begins to wait.
+    9507, // A node steps back while another restarts.
+    4058, // A value that waits for `dedup_interval` is handed to a node that crashes.
+    4701, // The second copy of a handover ends a target that is being removed.
+    8710, // A handover is passed on just after the end of an interval.
+    4549, // The only peer with the new labels has found no targets.
+    6783, // A handover goes astray some time after a pause.
+    8997, // All stop while a new target waits for a restarted node that has logged nothing.
+    7000, // Some time after a kill, targets come back before their next owner has had a slot.
+    6808478, // A target comes back to the node that gave its inputs to one that crashed.
+    20000201, // A node is paused just as it gets its targets back after a restart.
+    20000286, // A target is handed twice to a node that does not get it.
+    20000988, // A removed target without markers has the value 0.
+    20001069, // A removed target is ended while its previous owner scrapes it again.
+    20001652, // After a restart of all, a node is late to find a target that another has had.
+    20002099, // A node leaves for good just after a restart of all.
+    23428622, // A new node begins while the last owners try to flush their backlogs.
+    30004493, // An assignment of a kept target is called off.
+    30018188, // The next owners have all left just before the last one.
+    31001361, // A node leaves while it waits for promised inputs.
+    31001965, // Two peers with the new labels have not found the targets.
+    31003114, // Former labels return after the node that ended them has left.
+    32002828, // Two clusters are bootstrapped, and merge at once.
+    32004383, // A node revives a target of one that has left, and is killed 28 s later.
+    34000026, // A node that has just resumed takes targets over, and gives them back.
+    34000087, // A node is killed just after a restart of all.
+    34001806, // A target is first scraped just after a leave, and its node is killed 11 s later.
+    34001898, // All stop just after a takeover.
+    35000611, // A target is given back in the millisecond of its scrape.
+    35003389, // The last owner is the first to scrape a target.
+    35005129, // A node returns from a crash just as all others stop.
+    35005266, // A disk with a backlog is lost just after a restart.
+    35008463, // A new node joins while the last owners are stopping.
     218985918, // Labels change three times in four seconds, while their nodes leave.
     234492728, // Two nodes send the same canary.
     234708552, // A node is killed just after its leave, and its peers get empty disks.
     265860550, // The first owner after a restart of all ends targets that others have kept.
-    7300494,   // A dead node's group shows again just before all nodes stop.
-    7300676,   // A node crashes alone, and again with all others before it scrapes.
-    7408411,   // Two clusters scrape one slot after a restart of all.
-    7408913,   // A last owner stops for good just as it is asked for inputs.
-    8202983,   // A last owner returns, and is paused before it has targets again.
-    8507882,   // Some time after a kill, all stop while a sum has no input.
-    8509980,   // The same, and its last input ends just before the stop.
-    8601568,   // A last owner without inputs has closed the interval in which it is asked.
-    8602947,   // A last owner returns, gets no targets, and leaves.
-    44707541,  // A node is killed just after a total's first result, and returns late.
-    44458240,  // A node closes an interval at its start, while a last owner runs without targets.
+    7300494, // A dead node's group shows again just before all nodes stop.
+    7300676, // A node crashes alone, and again with all others before it scrapes.
+    7408411, // Two clusters scrape one slot after a restart of all.
+    7408913, // A last owner stops for good just as it is asked for inputs.
+    8202983, // A last owner returns, and is paused before it has targets again.
+    8507882, // Some time after a kill, all stop while a sum has no input.
+    8509980, // The same, and its last input ends just before the stop.
+    8601568, // A last owner without inputs has closed the interval in which it is asked.
+    8602947, // A last owner returns, gets no targets, and leaves.
+    44707541, // A node is killed just after a total's first result, and returns late.
+    44458240, // A node closes an interval at its start, while a last owner runs without targets.
     125001018, // Results are late in one tenant, after their fence has opened for the others.
     245318424, // Two nodes scrape one slot, and only the refused scrape has a series.
-    245318099, // A peer stops with a full disk between a first scrape and the question for inputs.
+    245318099, // A peer stops with a full disk between a first scrape and the request for inputs.
 ];
 
 #[test]
@@ -170,18 +170,18 @@ fn results_equal_a_plain_computation_from_the_scraped_samples() {
 
 #[test]
 fn whatever_got_204_arrives() {
-    // In the last two, peers join while a founder without targets is paused, and a node is killed
-    // just after it has sent the short segments of a crash loop.
+    // In the last two, peers join while a bootstrap node without targets is paused, and a node is
+    // killed just after it has sent the short segments of a crash loop.
     all_pass(drill::run_pushed, (1..=24).chain([264036077, 157109671]));
 }
 
 const LONG: [u64; 6] = [
     2,   // One tenant fails, while probes succeed.
     3,   // A node returns late, and a peer has been replaced meanwhile.
-    36,  // An adopted log waits for a dead node, and the adopter's own keeps step with it.
+    36,  // An adopted WAL waits for a dead node, and the adopter's own keeps step with it.
     53,  // Disks return under new names.
-    103, // A log moves on the other side of a partition.
-    331, // The receiver returns while logs are being copied.
+    103, // A WAL moves on the other side of a partition.
+    331, // The receiver returns while WALs are being copied.
 ];
 
 #[test]
@@ -199,28 +199,28 @@ const RARE_LONG: &[u64] = &[
     2012, // A node returns late, and its new records follow many that were overtaken.
     2064, // Only a peer can see that the receiver takes other tenants.
     3024, // A queue forgets a tenant just after its backlog has gone.
-    3115, // An adopted log waits for a node that crashes.
-    3164, // Answers get lost while a chain of logs is sent.
-    3318, // Only adopted logs fail, and only the nodes' own ones succeed.
-    3360, // A node returns from a partition, and a silent holder has given its log away.
+    3115, // An adopted WAL waits for a node that crashes.
+    3164, // Responses get lost while a chain of WALs is sent.
+    3318, // Only adopted WALs fail, and only the nodes' own ones succeed.
+    3360, // A node returns from a partition, and a silent holder has given its WAL away.
     3390, // A late mark has records that keep step with those behind the fence.
-    6806882, // A fence for an earlier time names a node that has given its log away since.
-    6806961, // A starved node answers before it knows that it was declared dead.
+    6806882, // A fence for an earlier time names a node that has given its WAL away since.
+    6806961, // A starved node responds before it knows that it was declared dead.
     6808948, // Records that retention has deleted are still sent from memory.
     7000020, // A target comes back just after a partition, with samples from before it.
-    13000088, // A node leaves with three logs just after the outage, and copying is slow.
+    13000088, // A node leaves with three WALs just after the outage, and copying is slow.
     41099715, // Retention deletes records whose requests then end with their process.
     57202035, // Both sides of a partition write the same markers, and those of one expire.
     57202150, // A lone node takes over while the samples that waited for it are being copied.
     94753146, // The only node that makes requests for a failing tenant crashes.
     7000117, // New samples pause just before the outage ends.
-    7000466, // A starved node answers before it knows that its targets have moved.
+    7000466, // A starved node responds before it knows that its targets have moved.
     7000760, // A node leaves without a record, between two owners of a target.
-    7000788, // A log without records is waited for over an hour.
+    7000788, // A WAL without records is waited for over an hour.
     7001037, // A handover comes just too late, from a node that then copies slowly.
     7001587, // A node behind a partition has no request for one failing tenant.
     7002591, // A starved node learns of its death only after 35 s.
-    44706982, // A starved node is declared dead again before it is asked what lacks.
+    44706982, // A starved node is declared dead again before it is asked what is unacknowledged.
     125001098, // A lone node takes over targets that wait for late ones at their owner.
 ];
 

@@ -4,11 +4,11 @@
 //! A failure names its seed. The simulator binary prints a command to replay a failed run.
 
 use ringscrape_simulator::time::{MILLI, SECOND};
-use ringscrape_simulator::{Figures, Links, Round, Shape, Simulation};
+use ringscrape_simulator::{Links, Measurements, Round, Shape, Simulation};
 
-fn run(shape: Shape) -> Figures {
+fn run(shape: Shape) -> Measurements {
     match Simulation::new(shape).run(|_, _| {}) {
-        Ok(figures) => figures,
+        Ok(measurements) => measurements,
         Err(breach) => panic!("{breach}"),
     }
 }
@@ -45,9 +45,9 @@ fn planned_changes_miss_and_double_nothing() {
             start_gap: 700 * MILLI,
             ..with_rounds(seed, nodes, &rounds)
         };
-        let figures = run(shape);
-        assert_eq!(figures.missed_and_doubled(), (0, 0), "{figures}");
-        assert!(figures.slots() > 3_000, "{figures}");
+        let measurements = run(shape);
+        assert_eq!(measurements.missed_and_doubled(), (0, 0), "{measurements}");
+        assert!(measurements.slots() > 3_000, "{measurements}");
     }
 }
 
@@ -59,9 +59,9 @@ fn a_crash_costs_only_what_was_not_noticed_yet() {
             Round::QuickRestart,
             Round::Crash { nodes: 2 },
         ];
-        let figures = run(with_rounds(seed, 6, &rounds));
-        let (_, longest) = figures.takeovers.middle_and_longest().unwrap();
-        assert!(longest < 4 * SECOND, "{figures}");
+        let measurements = run(with_rounds(seed, 6, &rounds));
+        let (_, longest) = measurements.takeovers.middle_and_longest().unwrap();
+        assert!(longest < 4 * SECOND, "{measurements}");
     }
 }
 
@@ -100,9 +100,9 @@ fn all_is_well_again_after_anything() {
     for seed in 0..25 {
         let rounds = [Round::Chaos { faults: 20 }; 2];
         let nodes = 5 + seed as usize % 3;
-        let figures = run(with_rounds(seed, nodes, &rounds));
-        let (_, longest) = figures.agreed.middle_and_longest().unwrap();
-        assert!(longest < 60 * SECOND, "{figures}");
+        let measurements = run(with_rounds(seed, nodes, &rounds));
+        let (_, longest) = measurements.agreed.middle_and_longest().unwrap();
+        assert!(longest < 60 * SECOND, "{measurements}");
     }
 }
 
@@ -113,9 +113,9 @@ fn fifty_nodes_change_and_crash() {
         targets: 50_000,
         ..with_rounds(1, 50, &rounds)
     };
-    let figures = run(shape);
-    let bytes_per_s = figures.datagram_bytes as f64 / (figures.node_time / SECOND) as f64;
-    assert!(bytes_per_s < 10_000.0, "{figures}");
+    let measurements = run(shape);
+    let bytes_per_s = measurements.datagram_bytes as f64 / (measurements.node_time / SECOND) as f64;
+    assert!(bytes_per_s < 10_000.0, "{measurements}");
 }
 
 /// All nodes report their targets' sample rates at once, which causes one ownership change per
@@ -127,11 +127,11 @@ fn load_is_even_by_samples_after_all_report_costs() {
         targets: 50_000,
         ..with_rounds(3, 40, &[Round::Costs])
     };
-    let figures = run(shape);
-    assert_eq!(figures.costs_told, 40);
-    let (samples, _) = figures.skew.unwrap();
-    assert!(samples <= 1.10, "{figures}");
-    assert_eq!(figures.missed_and_doubled(), (0, 0), "{figures}");
+    let measurements = run(shape);
+    assert_eq!(measurements.costs_told, 40);
+    let (samples, _) = measurements.skew.unwrap();
+    assert!(samples <= 1.10, "{measurements}");
+    assert_eq!(measurements.missed_and_doubled(), (0, 0), "{measurements}");
 }
 
 /// While many nodes join in quick succession, their membership tables are never all equal, yet
@@ -144,11 +144,11 @@ fn many_nodes_join_one_after_another() {
         start_gap: 25 * MILLI,
         ..with_rounds(1, 120, &[])
     };
-    let figures = run(shape);
-    let (_, longest) = figures.agreed.middle_and_longest().unwrap();
-    assert!(longest < 20 * SECOND, "{figures}");
-    assert_eq!(figures.missed_and_doubled(), (0, 0), "{figures}");
-    assert!(figures.slots() > 500, "{figures}");
+    let measurements = run(shape);
+    let (_, longest) = measurements.agreed.middle_and_longest().unwrap();
+    assert!(longest < 20 * SECOND, "{measurements}");
+    assert_eq!(measurements.missed_and_doubled(), (0, 0), "{measurements}");
+    assert!(measurements.slots() > 500, "{measurements}");
 }
 
 /// When many nodes start at once, each node's traffic grows only with the size of the membership
@@ -161,13 +161,14 @@ fn many_nodes_join_at_once() {
             after: SECOND,
             ..with_rounds(2, nodes, &[])
         };
-        let figures = run(shape);
-        let (_, longest) = figures.agreed.middle_and_longest().unwrap();
-        assert!(longest < 40 * SECOND, "{figures}");
-        let (_, stream_bytes, node_time) = figures.start;
+        let measurements = run(shape);
+        let (_, longest) = measurements.agreed.middle_and_longest().unwrap();
+        assert!(longest < 40 * SECOND, "{measurements}");
+        let (_, stream_bytes, node_time) = measurements.start;
         stream_bytes as f64 * longest as f64 / node_time as f64 / nodes as f64
     };
-    let (few, many) = (start(40), start(120));
+    let few = start(40);
+    let many = start(120);
     // Compare the bytes of state exchanges per pair of nodes, which would grow if every node
     // contacted every other.
     assert!(many < few * 2.0, "{few} {many} bytes per node and node");

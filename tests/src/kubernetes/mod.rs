@@ -261,13 +261,13 @@ impl Shared {
             ["namespaces", namespace, resource] => format!("{resource}/{namespace}/"),
             ["namespaces", namespace, resource, name] => {
                 return match state.objects.get(&format!("{resource}/{namespace}/{name}")) {
-                    Some(text) => answer(stream, 200, text),
+                    Some(text) => respond(stream, 200, text),
                     None => refuse(stream, 404),
                 };
             }
             // Prometheus asks for `/version`.
             _ => {
-                return answer(
+                return respond(
                     stream,
                     200,
                     r#"{"major":"1","minor":"34","gitVersion":"v1.34.0"}"#,
@@ -341,7 +341,7 @@ impl Shared {
             stream.write_all(b"HTTP/1.0 200 OK\r\nContent-Encoding: gzip\r\n\r\n")?;
             return stream.write_all(&body[..body.len() >> u8::from(is_cut)]);
         }
-        answer(
+        respond(
             stream,
             200,
             &format!(r#"{{"metadata":{metadata},"items":["#),
@@ -363,7 +363,7 @@ impl Shared {
         if self.lock().fault == Some(Fault::CutWatch) {
             return stream.write_all(b"HTTP/1.1 200 OK\r\nTransfer-Encoding: chunked\r\n\r\n");
         }
-        answer(stream, 200, "")?;
+        respond(stream, 200, "")?;
         while let Some(left) = end.checked_duration_since(Instant::now()) {
             let is_idle = |state: &mut State| {
                 state.version() == version
@@ -437,7 +437,7 @@ fn hang(mut state: MutexGuard<'_, State>, stream: &mut TcpStream) -> io::Result<
 }
 
 /// Writes a response without Content-Length, so truncation shows only as invalid JSON.
-fn answer(stream: &mut TcpStream, code: u16, body: &str) -> io::Result<()> {
+fn respond(stream: &mut TcpStream, code: u16, body: &str) -> io::Result<()> {
     let retry = if code == 429 {
         "Retry-After: 1\r\n"
     } else {
@@ -448,7 +448,7 @@ fn answer(stream: &mut TcpStream, code: u16, body: &str) -> io::Result<()> {
 }
 
 fn refuse(stream: &mut TcpStream, code: u16) -> io::Result<()> {
-    answer(stream, code, &status(code))
+    respond(stream, code, &status(code))
 }
 
 fn status(code: u16) -> String {

@@ -9,7 +9,8 @@ use super::{command, folder, write};
 #[test]
 fn check_config_looks_at_named_files_and_prints_no_secret() {
     let Some(dir) = folder(&[]) else { return };
-    let (dir, mock) = (dir.path(), Mock::start(|_| None));
+    let dir = dir.path();
+    let mock = Mock::start(|_| None);
     let config = "scrape_config_files: [jobs.yml]
 remote_write:
 - url: http://ann:hush@MOCK/a

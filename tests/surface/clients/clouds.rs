@@ -55,11 +55,9 @@ fn sts(request: &Request) -> Option<(u16, String)> {
             .nth(1)?,
         _ => field(request, "WebIdentityToken")?,
     };
-    let (role, external) = (
-        field(request, "RoleArn")?,
-        field(request, "ExternalId").unwrap_or_default(),
-    );
-    let answer = format!(
+    let role = field(request, "RoleArn")?;
+    let external = field(request, "ExternalId").unwrap_or_default();
+    let response = format!(
         "<Credentials><AccessKeyId>{by}.{role}{external}</AccessKeyId>
          <SecretAccessKey>hush</SecretAccessKey><SessionToken>hush-session</SessionToken>
          <Expiration>2999-01-01T00:00:00Z</Expiration></Credentials>"
@@ -69,7 +67,7 @@ fn sts(request: &Request) -> Option<(u16, String)> {
             403,
             "<Code>AccessDenied</Code><Message>no</Message>".to_owned(),
         ),
-        _ => (200, answer),
+        _ => (200, response),
     })
 }
 
@@ -78,7 +76,9 @@ fn credentials_are_those_that_the_keys_name() {
     let Some(dir) = folder(&["openssl"]) else {
         return;
     };
-    let (dir, mock, cloud) = (dir.path(), Mock::start(|_| None), Mock::start(services));
+    let dir = dir.path();
+    let mock = Mock::start(|_| None);
+    let cloud = Mock::start(services);
     run(dir, RSA);
     run(dir, "mkdir .aws");
     write(
@@ -186,7 +186,9 @@ fn without_keys_credentials_are_those_of_the_environment_or_the_machine() {
         ),
     ] {
         let Some(dir) = folder(&[]) else { return };
-        let (dir, mock, cloud) = (dir.path(), Mock::start(|_| None), Mock::start(services));
+        let dir = dir.path();
+        let mock = Mock::start(|_| None);
+        let cloud = Mock::start(services);
         write(dir, "pod", "hush-pod");
         let user = json!({
             "type": "authorized_user", "client_id": "c", "client_secret": "hush",

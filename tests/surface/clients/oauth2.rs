@@ -63,7 +63,9 @@ fn tokens_are_fetched_by_each_grant_type_and_renewed() {
     let Some(dir) = folder(&["nginx", "openssl"]) else {
         return;
     };
-    let (dir, mock, issuer) = (dir.path(), Mock::start(|_| None), Mock::start(issuer));
+    let dir = dir.path();
+    let mock = Mock::start(|_| None);
+    let issuer = Mock::start(issuer);
     authority(dir);
     run(dir, RSA);
     write(dir, "secret", "hush1");
@@ -114,7 +116,7 @@ fn tokens_are_fetched_by_each_grant_type_and_renewed() {
         json!(["iss", "aud", "sub", "n"].map(|name| &claims[name])),
         json!(["i", "a", "other", 1])
     );
-    agent.shows("refused", "answers 401 Unauthorized: invalid_client");
+    agent.shows("refused", "responds with 401 Unauthorized: invalid_client");
 
     mock.gets("form", "authorization", "hush1");
     write(dir, "secret", "hush2");

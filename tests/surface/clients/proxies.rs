@@ -16,11 +16,11 @@ fn socks(mut client: TcpStream, to: SocketAddr) -> io::Result<u64> {
         (b"\x01\x03ann\x04hush", &[1, 0]),
         (&connect, &[5, 0, 0, 1, 0, 0, 0, 0, 0, 0]),
     ];
-    for (expected, answer) in steps {
+    for (expected, response) in steps {
         let mut found = vec![0; expected.len()];
         client.read_exact(&mut found)?;
         assert_eq!(found, expected);
-        client.write_all(answer)?;
+        client.write_all(response)?;
     }
     // Forward to the mock's second address, so the test can tell that the proxy was used.
     io::copy(
@@ -44,7 +44,8 @@ fn requests_go_through_the_proxy_that_the_keys_choose() {
         (request.method == "CONNECT").then(|| (status, String::new()))
     });
     authority(dir);
-    let (address, plain) = (net::free_address(), net::free_address());
+    let address = net::free_address();
+    let plain = net::free_address();
     let (_nginx, [secure]) = nginx(dir, &mock, [("server", &format!("listen {plain};"))]);
     write(
         dir,
@@ -56,13 +57,12 @@ fn requests_go_through_the_proxy_that_the_keys_choose() {
     );
     let tinyproxy = serve(dir, "tinyproxy -d -c proxy.conf", address);
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
-    let (socks_address, to) = (listener.local_addr().unwrap(), mock.address);
+    let socks_address = listener.local_addr().unwrap();
+    let to = mock.address;
     std::thread::spawn(move || socks(listener.accept()?.0, to));
 
-    let (mut setup, proxy) = (
-        Setup::default(),
-        format!("proxy_url: 'http://ann:hush@{address}', {TRUSTING}"),
-    );
+    let mut setup = Setup::default();
+    let proxy = format!("proxy_url: 'http://ann:hush@{address}', {TRUSTING}");
     // 0.0.0.0 also reaches the mock, but does not count as loopback, which would bypass the proxy.
     let far = format!("http://0.0.0.0:{}", to.port());
     setup

@@ -10,7 +10,9 @@ use crate::LIMIT;
 /// Redirects `/STATUS/N/rest` to `/rest` at 127.0.0.N with that status code.
 pub(super) fn redirect(request: &Request) -> Option<(u16, String)> {
     let mut parts = request.path().splitn(4, '/').skip(1);
-    let (status, host, rest) = (parts.next()?.parse().ok()?, parts.next()?, parts.next()?);
+    let status = parts.next()?.parse().ok()?;
+    let host = parts.next()?;
+    let rest = parts.next()?;
     Some((
         status,
         format!("http://127.0.0.{host}:{}/{rest}", request.local.port()),
@@ -22,14 +24,14 @@ fn no_secret_follows_a_redirect_to_another_host_and_no_sample_is_lost_by_one() {
     let Some(dir) = folder(&["nginx", "openssl"]) else {
         return;
     };
-    let (dir, mock) = (dir.path(), Mock::start(redirect));
+    let dir = dir.path();
+    let mock = Mock::start(redirect);
     authority(dir);
     let (_nginx, [secure]) = nginx(dir, &mock, [("server", "proxy_redirect off;")]);
     let fields = "http_headers: {X-A: {values: [open], secrets: [hush]}, Cookie: {values: [hush]}}";
     let secrets = format!("bearer_token: hush, {fields}, {TRUSTING}");
-    let (mut setup, by) = (Setup::default(), |path: &str| {
-        format!("{}/{path}", mock.url)
-    });
+    let mut setup = Setup::default();
+    let by = |path: &str| format!("{}/{path}", mock.url);
     setup.source("sd-same", &by("302/1"), &secrets);
     setup.source("sd-other", &by("302/2"), &secrets);
     setup.source("sd-back", &by("302/2/302/1"), &secrets);
@@ -46,7 +48,7 @@ fn no_secret_follows_a_redirect_to_another_host_and_no_sample_is_lost_by_one() {
     let arrived = |name: &str| {
         mock.all(name)
             .into_iter()
-            .find(|one| redirect(one).is_none())
+            .find(|request| redirect(request).is_none())
     };
     for (name, secrets) in [
         ("sd-same", 3),

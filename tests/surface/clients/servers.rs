@@ -29,10 +29,8 @@ impl Mock {
     /// means 200 with `[]`, which suits both remote write and discovery.
     pub(super) fn start(script: fn(&Request) -> Option<(u16, String)>) -> Self {
         let seen = Arc::new(Mutex::new(Vec::new()));
-        let (hosts, kept) = (
-            [1, 2].map(|last| IpAddr::from([127, 0, 0, last])),
-            seen.clone(),
-        );
+        let hosts = [1, 2].map(|last| IpAddr::from([127, 0, 0, last]));
+        let kept = seen.clone();
         let server = Server::start(&hosts, 0, move |request, stream| {
             kept.lock().expect("no panic").push(request.clone());
             match script(request).unwrap_or((200, "[]".to_owned())) {
@@ -56,20 +54,23 @@ impl Mock {
 
     /// The requests for `/name` so far.
     pub(super) fn all(&self, name: &str) -> Vec<Request> {
-        let (seen, end) = (self.seen.lock().expect("no panic"), format!("/{name}"));
+        let seen = self.seen.lock().expect("no panic");
+        let end = format!("/{name}");
         seen.iter()
-            .filter(|one| one.path().ends_with(&end))
+            .filter(|request| request.path().ends_with(&end))
             .cloned()
             .collect()
     }
 
     /// Waits for a request to `/name` whose header `field` contains `text`.
     pub(super) fn gets(&self, name: &str, field: &str, text: &str) -> Request {
-        let last = || format!("{:?}", self.all(name).pop().map(|one| one.headers));
+        let last = || format!("{:?}", self.all(name).pop().map(|request| request.headers));
         wait::until(&format!("{name} has {field}: {text}"), LIMIT, last, || {
-            self.all(name)
-                .into_iter()
-                .find(|one| one.header(field).is_some_and(|value| value.contains(text)))
+            self.all(name).into_iter().find(|request| {
+                request
+                    .header(field)
+                    .is_some_and(|value| value.contains(text))
+            })
         })
     }
 
@@ -115,7 +116,8 @@ pub(super) fn nginx<const N: usize>(
         config += &format!("{kind}_temp_path {kind};\n");
     }
     let addresses = servers.map(|(name, more)| {
-        let (address, behind) = (net::free_address(), &mock.url);
+        let address = net::free_address();
+        let behind = &mock.url;
         config += &format!(
             "server {{ listen {address} ssl http2; ssl_certificate {name}.pem;
              ssl_certificate_key {name}.key; {more} location / {{ proxy_pass {behind}; }} }}\n"

@@ -18,7 +18,8 @@ const SERVICE: &str = "scraping_service:
 #[test]
 fn stored_configurations_have_credentials_and_reach_only_what_they_may() {
     let Some(dir) = folder(&[]) else { return };
-    let (dir, mock) = (dir.path(), Mock::start(redirect));
+    let dir = dir.path();
+    let mock = Mock::start(redirect);
     write(dir, "secret", "hush-named");
     let agent = Setup {
         more: SERVICE,
@@ -33,9 +34,9 @@ fn stored_configurations_have_credentials_and_reach_only_what_they_may() {
             setup.jobs,
             agent.target.address()
         );
-        let answer =
+        let response =
             http::send(agent.address, "PUT", "/agent/api/v1/config/a", &[], &text).unwrap();
-        (answer.status, answer.text())
+        (response.status, response.text())
     };
     let [open, closed, named] = ["127.0.0.2", "127.0.0.1", "localhost"]
         .map(|host| format!("http://{host}:{}", mock.address.port()));
@@ -100,7 +101,9 @@ fn stored_configurations_have_credentials_and_reach_only_what_they_may() {
             .process
             .wait_for_line(&[name, "is in none of the networks"]);
         assert!(
-            mock.all(name).iter().all(|one| redirect(one).is_some()),
+            mock.all(name)
+                .iter()
+                .all(|request| redirect(request).is_some()),
             "{name}"
         );
     }

@@ -15,7 +15,8 @@ fn each_key_of_tls_has_its_effect_and_each_failure_says_what_to_do() {
     let Some(dir) = folder(&["nginx", "openssl", "faketime"]) else {
         return;
     };
-    let (dir, mock) = (dir.path(), Mock::start(|_| None));
+    let dir = dir.path();
+    let mock = Mock::start(|_| None);
     let ca = authority(dir);
     ca.issue("ann", "/CN=ann", "DNS:ann");
     ca.issue_expired("old", "/CN=old", "IP:127.0.0.1");
@@ -195,10 +196,8 @@ fn prometheus_and_victoria_metrics_store_what_is_sent_over_https() {
          -httpAuth.password=hush-password"
     );
     let _victoria = serve(dir, &line, victoria);
-    let (mut setup, keys) = (
-        Setup::default(),
-        format!("{TRUSTING}, {ANN}, enable_http2: true"),
-    );
+    let mut setup = Setup::default();
+    let keys = format!("{TRUSTING}, {ANN}, enable_http2: true");
     setup.endpoint(
         "p",
         &format!("https://{prometheus}/api/v1/write?of="),
@@ -222,10 +221,8 @@ fn prometheus_and_victoria_metrics_store_what_is_sent_over_https() {
 #[test]
 fn failed_requests_are_logged_with_their_series_if_that_is_asked_for() {
     let Some(dir) = folder(&[]) else { return };
-    let (mock, mut setup) = (
-        Mock::start(|_| Some((503, "busy".to_owned()))),
-        Setup::default(),
-    );
+    let mock = Mock::start(|_| Some((503, "busy".to_owned())));
+    let mut setup = Setup::default();
     let logging = "failed_request_logging: true, metadata_config: {send: false}";
     setup.endpoint("v1", &mock.url, logging);
     setup.endpoint(

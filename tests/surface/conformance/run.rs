@@ -52,7 +52,7 @@ impl Run {
         let taken = self.seen.iter().filter(|seen| seen.status < 300);
         let series = taken.flat_map(|seen| {
             let request = seen.decoded();
-            let labelled = |one: &Series| (request.labels(one), one.clone());
+            let labelled = |series: &Series| (request.labels(series), series.clone());
             request.series.iter().map(labelled).collect::<Vec<_>>()
         });
         series.collect()
@@ -73,10 +73,10 @@ impl Run {
 
 /// The run against a remote-write 2.0 receiver.
 pub(super) static V2_RUN: LazyLock<Option<Run>> =
-    LazyLock::new(|| ringscrape().map(|it| run(it, true)));
+    LazyLock::new(|| ringscrape().map(|engine| run(engine, true)));
 /// The run against a receiver that accepts only remote write 1.0.
 pub(super) static V1_RUN: LazyLock<Option<Run>> =
-    LazyLock::new(|| ringscrape().map(|it| run(it, false)));
+    LazyLock::new(|| ringscrape().map(|engine| run(engine, false)));
 
 /// Serves two targets. After the third scrape, one drops the series `gone` and `/short` returns
 /// 500.
@@ -113,11 +113,11 @@ fn run(engine: Engine, takes_v2: bool) -> Run {
         let mut seen = shared.lock().expect("BUG: never poisoned");
         let is_v2 = request.header("content-type") == Some(CONTENT_TYPE);
         let is_new = request.header("retry-attempt").is_none();
-        let refused = seen.iter().filter(|one| one.status == 400).count();
-        let failing = &seen.get(FAILING).map_or(request, |one| &one.request).body;
+        let refused = seen.iter().filter(|seen| seen.status == 400).count();
+        let failing = &seen.get(FAILING).map_or(request, |seen| &seen.request).body;
         let attempts = seen
             .iter()
-            .filter(|one| one.request.body == *failing)
+            .filter(|seen| seen.request.body == *failing)
             .count();
         let fails = request.body == *failing && attempts < FAILURES;
         let may_refuse = is_new && refused == 0 && attempts > FAILURES;

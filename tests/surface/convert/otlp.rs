@@ -83,7 +83,7 @@ fn collector(exporter: &str, processors: &[&str]) -> String {
          exporters: {{{exporter}}}, processors: {{{}}}, service: {{pipelines: {{metrics: \
          {{receivers: [prometheus], processors: {:?}, exporters: [{}]}}}}}}}}",
         processors.join(", "),
-        Vec::from_iter(processors.iter().map(|one| id(one))),
+        Vec::from_iter(processors.iter().map(|processor| id(processor))),
         id(exporter)
     )
 }
@@ -253,7 +253,8 @@ fn a_resource_follows_discovery_and_stays_out_of_remote_write() {
     for pod in ["pod-7", "pod-8"] {
         running.reload(&file.replace("pod-7", pod)).expect(200);
         let request = wait::until(pod, LIMIT, String::new, || {
-            let (mut stream, mut bytes) = (listener.accept().ok()?.0, vec![0]);
+            let mut stream = listener.accept().ok()?.0;
+            let mut bytes = vec![0];
             stream.read_exact(&mut bytes).ok()?;
             stream
                 .write_all(b"HTTP/1.1 204 -\r\nConnection: close\r\n\r\n")

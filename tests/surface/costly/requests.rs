@@ -36,7 +36,8 @@ pub(super) struct Request {
 
 impl Request {
     pub(super) fn new(method: &'static str, path: &str, body: &str) -> Self {
-        let (path, body) = (path.to_owned(), body.to_owned());
+        let path = path.to_owned();
+        let body = body.to_owned();
         Self { method, path, body }
     }
 
@@ -46,7 +47,8 @@ impl Request {
 
     /// Sends the request. Dropping the result hangs up.
     pub(super) fn send(&self, address: SocketAddr) -> TcpStream {
-        let (Self { method, path, body }, length) = (self, self.body.len());
+        let Self { method, path, body } = self;
+        let length = self.body.len();
         let text = format!(
             "{method} {path} HTTP/1.1\r\nHost: localhost\r\nConnection: close\r\n\
              Content-Length: {length}\r\n\r\n{body}"
@@ -174,12 +176,14 @@ fn every_route_has_its_costliest_request() {
     let mut routes = routes_in(&Path::new(env!("CARGO_MANIFEST_DIR")).join("../engine/api/src"));
     assert!(routes.len() > 50, "the routes have moved: {routes:?}");
     let requests = costliest();
-    let paths = requests.iter().filter_map(|one| one.path.split('?').next());
+    let paths = requests
+        .iter()
+        .filter_map(|request| request.path.split('?').next());
     for path in paths.chain(STOPPING).chain(PUSH) {
         routes.retain(|route| {
             let mut parts = route.split('/').zip(path.split('/'));
             route.split('/').count() != path.split('/').count()
-                || parts.any(|(own, asked)| own != asked && !own.starts_with('{'))
+                || parts.any(|(pattern, asked)| pattern != asked && !pattern.starts_with('{'))
         });
     }
     assert!(routes.is_empty(), "add these to `costliest`: {routes:?}");

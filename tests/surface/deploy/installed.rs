@@ -197,10 +197,10 @@ fn check_slots(receiver: &Prometheus, after: &str) {
     let fresh = format!("timestamp(requests_total) > {until}");
     wait_for_count(receiver, &fresh, LISTED + 1);
     let path = "/api/v1/query?query=requests_total%5B1h%5D";
-    let answer = http::get(receiver.address, path)
+    let response = http::get(receiver.address, path)
         .expect("Prometheus answers")
         .json();
-    for series in answer["data"]["result"].as_array().expect("a list") {
+    for series in response["data"]["result"].as_array().expect("a list") {
         let samples = series["values"].as_array().expect("a list");
         let what = format!("after {after}: {series}");
         for (count, sample) in (1..).zip(samples) {
@@ -250,11 +250,11 @@ fn check_closed(receiver: &Prometheus) {
         ("-u ann:sesame -d node=x", "api/v1/cluster/forget", "409"),
         ("-u ann:sesame -X POST", "-/quit", "403"),
     ] {
-        let answered = administer(&format!(
+        let responded = administer(&format!(
             "curl -sS --noproxy '*' -o /dev/null -w '%{{http_code}}' --cacert ca.pem {flags} \
                  --resolve kubernetes:9095:{pod} https://kubernetes:9095/{path}"
         ));
-        assert_eq!(answered, status, "{flags} {path}");
+        assert_eq!(responded, status, "{flags} {path}");
     }
 }
 

@@ -36,7 +36,9 @@ fn a_backlog_is_sent_from_the_volume_of_a_pod() {
         let manual =
             include_str!("../../../engine/docs/runbooks.md").replace("POD", "ringscrape-0");
         let (_, section) = manual.split_once("### Working on a pod's volume").unwrap();
-        let mut blocks = section.split("\n\n").filter(|it| it.starts_with("    "));
+        let mut blocks = section
+            .split("\n\n")
+            .filter(|block| block.starts_with("    "));
         let [save, stop, send, finish, restore] = [(); 5].map(|()| blocks.next().unwrap());
         node::start();
         let address = format!("{}:9090", node::ADDRESS);

@@ -65,8 +65,8 @@ const STATEMENTS: usize = REFUSED.len() + 5;
 /// Applies the filter to this process and its children. Does not allocate.
 pub(super) fn apply() -> io::Result<()> {
     let is = libc::BPF_JMP | libc::BPF_JEQ | libc::BPF_K;
-    let answer = libc::BPF_RET | libc::BPF_K;
-    let mut filter = [statement(answer, 0, libc::SECCOMP_RET_ALLOW); STATEMENTS];
+    let response = libc::BPF_RET | libc::BPF_K;
+    let mut filter = [statement(response, 0, libc::SECCOMP_RET_ALLOW); STATEMENTS];
     // Load the system call number, the first field of `seccomp_data`.
     filter[0] = statement(libc::BPF_LD | libc::BPF_W | libc::BPF_ABS, 0, 0);
     let last = STATEMENTS - 1;
@@ -77,19 +77,19 @@ pub(super) fn apply() -> io::Result<()> {
     // Fail `clone3` with ENOSYS, so that glibc falls back to `clone`.
     let at = REFUSED.len() + 1;
     filter[at] = statement(is, last - at - 2, libc::SYS_clone3 as u32);
-    filter[last - 1] = statement(answer, 0, libc::SECCOMP_RET_ERRNO | libc::ENOSYS as u32);
-    filter[last] = statement(answer, 0, libc::SECCOMP_RET_ERRNO | libc::EPERM as u32);
+    filter[last - 1] = statement(response, 0, libc::SECCOMP_RET_ERRNO | libc::ENOSYS as u32);
+    filter[last] = statement(response, 0, libc::SECCOMP_RET_ERRNO | libc::EPERM as u32);
     install(&mut filter)
 }
 
 /// Makes one system call fail with EINVAL in this process and its children. Does not allocate.
 pub(super) fn refuse(call: libc::c_long) -> io::Result<()> {
-    let answer = libc::BPF_RET | libc::BPF_K;
+    let response = libc::BPF_RET | libc::BPF_K;
     install(&mut [
         statement(libc::BPF_LD | libc::BPF_W | libc::BPF_ABS, 0, 0),
         statement(libc::BPF_JMP | libc::BPF_JEQ | libc::BPF_K, 1, call as u32),
-        statement(answer, 0, libc::SECCOMP_RET_ALLOW),
-        statement(answer, 0, libc::SECCOMP_RET_ERRNO | libc::EINVAL as u32),
+        statement(response, 0, libc::SECCOMP_RET_ALLOW),
+        statement(response, 0, libc::SECCOMP_RET_ERRNO | libc::EINVAL as u32),
     ])
 }
 

@@ -55,7 +55,7 @@ fn a_shard_waits_for_no_read_while_it_catches_up() {
         let by_shard = |call| {
             calls
                 .lines()
-                .any(|it| it.contains("<shard-") && it.contains(call))
+                .any(|line| line.contains("<shard-") && line.contains(call))
         };
         assert!(by_shard("preadv2("), "{calls}");
         assert!(!by_shard("pread64("), "{calls}");

@@ -33,7 +33,8 @@ pub(super) fn check(command: &mut Command, jobs: &str) -> String {
 
 #[test]
 fn tokens_of_a_file_and_of_a_plugin_are_renewed_and_not_shown() {
-    let (dir, api) = (temp_dir(), ApiServer::start(&cluster()));
+    let dir = temp_dir();
+    let api = ApiServer::start(&cluster());
     let token = dir.path().join("token");
     let script = r#"printf '{"status": {"token": "%s"}}' "$(cat "$FILE")""#;
     let env = json!([{"name": "FILE", "value": token}]);

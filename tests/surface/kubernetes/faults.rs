@@ -54,7 +54,7 @@ fn after_a_refusal_the_watch_resumes_at_its_bookmark_or_all_is_listed() {
             api.state()
                 .requests
                 .iter()
-                .any(|one| one.contains(&bookmark))
+                .any(|request| request.contains(&bookmark))
         );
         assert_eq!(
             lists(&api).len() > 1,

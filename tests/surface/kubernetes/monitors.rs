@@ -48,7 +48,7 @@ fn section_with(api: &ApiServer, keys: &str) -> String {
 pub(super) fn expect_state(agent: &Agent, name: &str, state: &str, reason: &str) {
     let look = || {
         let mut all = agent.list("/api/v1/discovery", "monitors");
-        all.retain(|one| one["name"] == name);
+        all.retain(|value| value["name"] == name);
         format!(
             "{}: {}",
             distinct(&all, "/state"),
@@ -74,7 +74,8 @@ pub(super) fn expect_sent(api: &ApiServer, agent: &Agent, end: &str, authorizati
 /// Waits until the job's targets equal `expected`, each formatted as its URL and labels.
 fn expect_targets(agent: &Agent, job: &str, expected: &[&str]) {
     let look = || {
-        let line = |one: &Value| format!("{} {}", one["scrapeUrl"], one["labels"]).replace('"', "");
+        let line =
+            |value: &Value| format!("{} {}", value["scrapeUrl"], value["labels"]).replace('"', "");
         let mut lines: Vec<_> = agent.targets(job).iter().map(line).collect();
         lines.sort();
         lines.join("\n")
@@ -154,15 +155,15 @@ fn a_kind_may_have_its_own_selector_and_namespaces() {
         probe("elsewhere"),
         in_namespace("far", probe("unlabelled")),
     ];
-    for one in &mut objects[1..3] {
-        one["metadata"]["labels"] = json!({"for": "probes"});
+    for value in &mut objects[1..3] {
+        value["metadata"]["labels"] = json!({"for": "probes"});
     }
-    objects.iter().for_each(|one| api.state().put(one));
+    objects.iter().for_each(|object| api.state().put(object));
     let keys = "kind_selectors: [{kind: Probe, label_selector: for=probes, namespaces: [far]}]";
     let agent = Agent::start(&section_with(&api, keys));
     let names = || {
         let all = agent.list("/api/v1/discovery", "monitors");
-        let mut names = Vec::from_iter(all.iter().filter_map(|one| one["name"].as_str()));
+        let mut names = Vec::from_iter(all.iter().filter_map(|value| value["name"].as_str()));
         names.sort_unstable();
         names.join(" ")
     };

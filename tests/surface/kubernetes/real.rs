@@ -38,7 +38,7 @@ const APPLY: &str = "apply --server-side --force-conflicts --validate=false -f i
 fn create(dir: &Path, mut objects: Vec<Value>) {
     for metadata in objects
         .iter_mut()
-        .filter_map(|one| one["metadata"].as_object_mut())
+        .filter_map(|object| object["metadata"].as_object_mut())
     {
         metadata.remove("uid");
     }
@@ -46,11 +46,11 @@ fn create(dir: &Path, mut objects: Vec<Value>) {
         |items: &[Value]| json!({"apiVersion": "v1", "kind": "List", "items": items}).to_string();
     // `apply` refuses a node with two addresses of one type.
     let nodes: Vec<_> = objects
-        .extract_if(.., |one| one["kind"] == "Node")
+        .extract_if(.., |object| object["kind"] == "Node")
         .collect();
     kubectl(dir, "create --validate=false -f in", &list(&nodes));
     kubectl(dir, APPLY, &list(&objects));
-    objects.retain(|one| one["kind"] == "Pod");
+    objects.retain(|object| object["kind"] == "Pod");
     kubectl(
         dir,
         &format!("{APPLY} --subresource=status"),
@@ -157,11 +157,9 @@ impl RealServer {
              --listen-peer-urls=http://{peer}"
         );
         let etcd_process = Process::spawn("etcd", &mut command_in(dir, &line));
-        let (certificate, key, port) = (
-            server.certificate.display(),
-            server.key.display(),
-            address.port(),
-        );
+        let certificate = server.certificate.display();
+        let key = server.key.display();
+        let port = address.port();
         let line = format!(
             "kube-apiserver --etcd-servers=http://{etcd} --bind-address=127.0.0.1 --secure-port={port} \
              --advertise-address=127.0.0.1 --endpoint-reconciler-type=none --client-ca-file=ca.crt \
@@ -207,7 +205,8 @@ fn a_real_api_server_gives_the_targets_that_prometheus_finds_also_after_a_restar
     let Some(prometheus) = Prometheus::find() else {
         return debian::skip("there is no Prometheus with Kubernetes discovery");
     };
-    let (folder, proxy) = (temp_dir(), ApiServer::start(&[]));
+    let folder = temp_dir();
+    let proxy = ApiServer::start(&[]);
     let dir = folder.path();
     let Some(mut server) = RealServer::start(dir, "") else {
         return;
@@ -235,7 +234,8 @@ fn a_real_api_server_gives_the_targets_that_prometheus_finds_also_after_a_restar
         true => usual_jobs(&as_admin, &proxy.url()),
         false => roles::compared_jobs(&as_admin, &proxy),
     };
-    let (ours, theirs) = (Agent::start(&jobs), Agent::prometheus(&prometheus, &jobs));
+    let ours = Agent::start(&jobs);
+    let theirs = Agent::prometheus(&prometheus, &jobs);
     let attached = job(
         "j",
         &format!("role: pod, {}, {as_agent}", roles::ATTACH_ALL),

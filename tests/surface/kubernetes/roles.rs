@@ -53,7 +53,7 @@ pub(super) fn summary(agent: &Agent) -> String {
     let active = agent.list("/api/v1/targets?state=active", "activeTargets");
     let mut lines: Vec<_> = active
         .iter()
-        .map(|one| format!("{} {}\n", one["scrapeUrl"], one["labels"]))
+        .map(|value| format!("{} {}\n", value["scrapeUrl"], value["labels"]))
         .collect();
     lines.sort();
     let mut dropped = BTreeSet::new();
@@ -192,10 +192,8 @@ fn targets_follow_all_that_they_are_made_of_and_jobs_share_one_list_of_each_reso
     api.state()
         .patch("pods/shop/lost", "/spec/nodeName", "n2".into());
     agent.expect("pod", "pod_name", "lost report-1-x web-1 web-2");
-    let (events, labels) = (
-        "prometheus_sd_kubernetes_events_total",
-        ["\"pod\"", "update"],
-    );
+    let events = "prometheus_sd_kubernetes_events_total";
+    let labels = ["\"pod\"", "update"];
     assert_eq!(agent.running.wait_for_metric(events, &labels, 1.0), 1.0);
     agent.reload(&job_at(&api, "other", "role: endpoints"));
     agent.expect("other", "pod_name", "web-1 web-2");

@@ -50,7 +50,7 @@ fn a_namespace_has_no_watch_of_its_own_while_all_are_watched() {
     agent.expect("shop", "pod_name", "lost web-1");
     api.state().put(&pod);
     agent.expect_no_error();
-    let has_own = || lists(&api).iter().any(|one| one.contains("/shop/"));
+    let has_own = || lists(&api).iter().any(|request| request.contains("/shop/"));
     assert!(!has_own());
 
     agent.reload(&shop);
@@ -75,15 +75,18 @@ fn a_namespace_is_watched_by_itself_until_all_may_be_watched() {
 pub(super) fn connections(agent: &Agent, port: u16) -> usize {
     let folder = format!("/proc/{}", agent.running.process.id());
     let files = std::fs::read_dir(format!("{folder}/fd")).expect("the process runs");
-    let sockets: Vec<_> = (files.flatten())
+    let sockets: Vec<_> = files
+        .flatten()
         .filter_map(|file| file.path().read_link().ok())
         .collect();
     let table = std::fs::read_to_string(format!("{folder}/net/tcp")).expect("the process runs");
     let inodes = table.lines().filter_map(|line| {
         let columns: Vec<_> = line.split_whitespace().collect();
-        (columns[2].ends_with(&format!(":{port:04X}"))).then(|| format!("socket:[{}]", columns[9]))
+        columns[2]
+            .ends_with(&format!(":{port:04X}"))
+            .then(|| format!("socket:[{}]", columns[9]))
     });
-    let own = inodes.filter(|name| sockets.iter().any(|one| one == Path::new(name)));
+    let own = inodes.filter(|name| sockets.iter().any(|path| path == Path::new(name)));
     own.collect::<std::collections::BTreeSet<_>>().len()
 }
 
@@ -99,7 +102,8 @@ fn behind_nginx(
     debian::program("nginx", "nginx").and(debian::program("openssl", "openssl"))?;
     let authority = Authority::new(dir, "ca");
     authority.issue("server", "/CN=server", "IP:127.0.0.1");
-    let (address, behind) = (net::free_address(), api.url());
+    let address = net::free_address();
+    let behind = api.url();
     let folders = ["client_body", "proxy", "fastcgi", "uwsgi", "scgi"]
         .map(|kind| format!("{kind}_temp_path {kind};"))
         .concat();
@@ -135,13 +139,14 @@ fn behind_nginx(
 /// The `timeoutSeconds` of each watch so far.
 fn watch_seconds(api: &ApiServer) -> Vec<u64> {
     let requests = api.state().requests.clone();
-    let seconds = |one: &String| one.split_once("timeoutSeconds=")?.1.parse().ok();
+    let seconds = |request: &String| request.split_once("timeoutSeconds=")?.1.parse().ok();
     requests.iter().filter_map(seconds).collect()
 }
 
 #[test]
 fn over_http2_long_watches_share_as_few_connections_as_the_server_allows() {
-    let (dir, api) = (temp_dir(), ApiServer::start(&cluster()));
+    let dir = temp_dir();
+    let api = ApiServer::start(&cluster());
     let Some((_nginx, address, agent)) = behind_nginx(dir.path(), &api, "http2", "1h") else {
         return;
     };
@@ -152,7 +157,8 @@ fn over_http2_long_watches_share_as_few_connections_as_the_server_allows() {
 
 #[test]
 fn over_http1_watches_are_short_and_have_a_connection_each() {
-    let (dir, api) = (temp_dir(), ApiServer::start(&cluster()));
+    let dir = temp_dir();
+    let api = ApiServer::start(&cluster());
     let Some((_nginx, address, agent)) = behind_nginx(dir.path(), &api, "", "1h") else {
         return;
     };
@@ -165,7 +171,8 @@ fn over_http1_watches_are_short_and_have_a_connection_each() {
 #[test]
 #[ignore = "waits a minute for a ping and a request to time out"]
 fn a_shared_connection_that_falls_silent_is_given_up() {
-    let (dir, api) = (temp_dir(), ApiServer::start(&cluster()));
+    let dir = temp_dir();
+    let api = ApiServer::start(&cluster());
     let Some((mut nginx, address, agent)) = behind_nginx(dir.path(), &api, "http2", "1h") else {
         return;
     };
@@ -182,7 +189,8 @@ fn a_shared_connection_that_falls_silent_is_given_up() {
 #[test]
 #[ignore = "waits twice for a proxy's timeout"]
 fn a_proxy_that_cuts_silent_watches_causes_no_error() {
-    let (dir, api) = (temp_dir(), ApiServer::start(&cluster()));
+    let dir = temp_dir();
+    let api = ApiServer::start(&cluster());
     let Some((_nginx, _, agent)) = behind_nginx(dir.path(), &api, "http2", "11s") else {
         return;
     };

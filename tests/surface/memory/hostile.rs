@@ -19,7 +19,8 @@ pub(super) fn start(churn: u64) -> Server {
     let next = AtomicU64::new(0);
     Server::start(&[Ipv4Addr::LOCALHOST.into()], 0, move |request, stream| {
         let mut path = request.path().split('/').skip(1);
-        let (kind, format) = (path.next().unwrap_or(""), path.next().unwrap_or(""));
+        let kind = path.next().unwrap_or("");
+        let format = path.next().unwrap_or("");
         let first = next.fetch_add(1, Relaxed) << 32;
         let count = if kind == "churn" { churn } else { 1 << 32 };
         serve(stream, kind, format, first..first + count)

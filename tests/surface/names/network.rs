@@ -124,7 +124,8 @@ impl Network {
         command.args(Engine::Ringscrape.command().get_args());
         command.args(["--shards=1", "--web.enable-lifecycle"]);
         let mut running = Running::start_command(Engine::Ringscrape, command, config);
-        let (place, address) = (self.place(), running.address);
+        let place = self.place();
+        let address = running.address;
         let ready = || place.get(address, "/-/ready");
         running.process.wait_serving(ready);
         Agent { running, place }

@@ -25,7 +25,9 @@ fn name_server(
     let guard = Arc::new(());
     let alive = Arc::downgrade(&guard);
     thread::spawn(move || {
-        let (socket, script, mut query) = (&socket, &script, [0; 512]);
+        let socket = &socket;
+        let script = &script;
+        let mut query = [0; 512];
         thread::scope(|scope| {
             while alive.strong_count() > 0 {
                 if let Ok((_, client)) = socket.recv_from(&mut query) {
@@ -38,28 +40,30 @@ fn name_server(
 }
 
 fn respond(query: &[u8], script: impl Fn(&str) -> Result<u8, u8>) -> Vec<u8> {
-    let (mut at, mut labels) = (12, Vec::new());
+    let mut at = 12;
+    let mut labels = Vec::new();
     while let length @ 1.. = usize::from(query[at]) {
         labels.push(String::from_utf8_lossy(&query[at + 1..][..length]));
         at += 1 + length;
     }
     let is_a = query[at + 2] == 1;
-    let answer = if is_a {
+    let reply = if is_a {
         script(&labels.join("."))
     } else {
         Err(0)
     };
-    let (code, count) = (answer.err().unwrap_or(0), u8::from(answer.is_ok()));
+    let code = reply.err().unwrap_or(0);
+    let count = u8::from(reply.is_ok());
     let header = [0x81, 0x80 | code, 0, 1, 0, count, 0, 0, 0, 0];
     let mut response = [&query[..2], &header, &query[12..at + 5]].concat();
-    if let Ok(last) = answer {
+    if let Ok(last) = reply {
         response.extend([0xc0, 12, 0, 1, 0, 1, 0, 0, 14, 16, 0, 4, 127, 0, 0, last]);
     }
     response
 }
 
 #[test]
-fn a_slow_answer_or_one_failure_does_not_lead_to_the_next_search_domain() {
+fn a_slow_response_or_one_failure_does_not_lead_to_the_next_search_domain() {
     let resolv_conf = format!("{SERVER}search own.test other.test\noptions timeout:20\n");
     let Some(network) = Network::new(&resolv_conf) else {
         return;
@@ -76,9 +80,11 @@ fn a_slow_answer_or_one_failure_does_not_lead_to_the_next_search_domain() {
         None => Err(NO_SUCH_NAME),
     });
     let exporter = network.exporter();
-    let (mut jobs, mut endpoints) = (Vec::new(), Vec::new());
+    let mut jobs = Vec::new();
+    let mut endpoints = Vec::new();
     for kind in ["slow", "shaky"] {
-        let (target, found) = (format!("{kind}-target"), format!("{kind}-found"));
+        let target = format!("{kind}-target");
+        let found = format!("{kind}-found");
         jobs.push(job(&target, &target));
         let source = json!([{"names": [found], "type": "A", "port": 9100}]);
         let path = format!("/{found}");

@@ -33,8 +33,14 @@ fn assert_types(pages: [&str; 2], job_keys: &str, expected: &str) {
     let received = metrics.clone();
     let receiver = Exporter::start(move |post| {
         let export = Export::decode(&*post.request.body).expect("OTLP");
-        let scopes = (export.resource_metrics.into_iter()).flat_map(|own| own.scope_metrics);
-        (received.lock().expect("no panic")).extend(scopes.flat_map(|own| own.metrics));
+        let scopes = export
+            .resource_metrics
+            .into_iter()
+            .flat_map(|metrics| metrics.scope_metrics);
+        received
+            .lock()
+            .expect("no panic")
+            .extend(scopes.flat_map(|scope| scope.metrics));
         Page::text("").typed("application/x-protobuf")
     });
     let config = format!(
@@ -49,7 +55,7 @@ fn assert_types(pages: [&str; 2], job_keys: &str, expected: &str) {
     wait::until_true("the second page has been sent", LIMIT, || {
         let metrics = metrics.lock().expect("no panic");
         let first = expected.split(' ').next().expect("a name");
-        metrics.iter().filter(|own| own.name == first).count() >= 3
+        metrics.iter().filter(|metric| metric.name == first).count() >= 3
     });
     let mut types = BTreeMap::new();
     for metric in metrics.lock().expect("no panic").iter() {

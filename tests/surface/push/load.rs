@@ -79,7 +79,7 @@ fn a_thousand_senders_keep_their_connections_and_a_thousand_targets_their_slots(
         fleet.wait_rounds(1);
     }
     assert_eq!(fleet.missed_and_doubled(), (0, 0));
-    recorder.wait_for("w", 1_200_000, |one| one.name() == "pushed");
+    recorder.wait_for("w", 1_200_000, |sample| sample.name() == "pushed");
 }
 
 #[test]
@@ -191,27 +191,31 @@ fn eight_urls_share_the_memory_for_their_backlogs() {
 
 #[test]
 fn pushes_are_refused_before_retention_deletes_anything() {
-    let (recorder, exporter) = (Recorder::start(), Exporter::counting());
+    let recorder = Recorder::start();
+    let exporter = Exporter::counting();
     recorder.set_unavailable(true);
     let relay = start(
         &one_job(&recorder.url("w"), exporter.address()),
         &["--storage.retention-bytes=4MB", "--shards=2"],
     );
     exporter.wait_for_scrapes(2);
-    let answers = Vec::from_iter(
+    let responses = Vec::from_iter(
         (0..400)
             .map(|instance| try_push(relay.address, &[], &request(instance, 1_000, 1)).unwrap()),
     );
     assert!(
-        answers[399].status == 503 && answers[399].text().contains("--storage.retention-bytes")
+        responses[399].status == 503 && responses[399].text().contains("--storage.retention-bytes")
     );
     exporter.wait_for_scrapes(exporter.scrapes() + 2);
     recorder.set_unavailable(false);
     push(relay.address, &[], &request(400, 1_000, 1)).expect(204);
     assert_nothing_lost(&relay);
-    let taken = 1 + answers.iter().filter(|one| one.status == 204).count();
+    let taken = 1 + responses
+        .iter()
+        .filter(|response| response.status == 204)
+        .count();
     assert_eq!(
-        recorder.count("w", |one| one.name() == "pushed"),
+        recorder.count("w", |sample| sample.name() == "pushed"),
         1_000 * taken
     );
     assert_eq!(recorder.values("w", "x")[..3], [1, 2, 3]);

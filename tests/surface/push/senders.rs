@@ -1,4 +1,4 @@
-//! Lets real agents write through ringscrape and straight to a witness, and compares the stores.
+//! Lets real agents write through ringscrape and straight to a monitor, and compares the stores.
 
 use std::path::Path;
 use std::process::Command;
@@ -21,7 +21,7 @@ fn sender(
     job: &str,
     dir: &Path,
     exporter: &Exporter,
-    [relay, witness]: &[String; 2],
+    [relay, monitor]: &[String; 2],
 ) -> Option<Process> {
     let variable = if job == "vmagent" {
         "RINGSCRAPE_TEST_VMAGENT"
@@ -34,7 +34,8 @@ fn sender(
         ));
         return None;
     };
-    let (target, address) = (exporter.address(), net::free_address());
+    let target = exporter.address();
+    let address = net::free_address();
     let mut config = format!(
         "scrape_configs: [{{job_name: {job}, scrape_interval: 500ms, static_configs: [{{targets: ['{target}']}}]}}]\n"
     );
@@ -42,7 +43,7 @@ fn sender(
         // With more queues, vmagent itself sends its backlog out of order.
         format!(
             "-promscrape.config={job}.yml -httpListenAddr={address} -remoteWrite.queues=1 \
-             -remoteWrite.url={relay} -remoteWrite.url={witness} -remoteWrite.retryMaxInterval=1s"
+             -remoteWrite.url={relay} -remoteWrite.url={monitor} -remoteWrite.retryMaxInterval=1s"
         )
     } else {
         let message = if job == "v2" {
@@ -51,7 +52,7 @@ fn sender(
             "prometheus.WriteRequest"
         };
         config += &format!(
-            "remote_write: [{{url: '{witness}', {SOON}}}, {{url: '{relay}', {SOON}, protobuf_message: {message}}}]"
+            "remote_write: [{{url: '{monitor}', {SOON}}}, {{url: '{relay}', {SOON}, protobuf_message: {message}}}]"
         );
         format!(
             "--agent --config.file={job}.yml --storage.agent.path={job} --web.listen-address={address}"
@@ -66,7 +67,8 @@ fn sender(
 
 /// All samples up to a time, and which series are live at each of the last steps before it.
 fn content(store: &Prometheus, until_s: i64) -> [Value; 2] {
-    let (all, from_s) = ("%7Bjob!=%22%22%7D", until_s - 120);
+    let all = "%7Bjob!=%22%22%7D";
+    let from_s = until_s - 120;
     [
         format!("/api/v1/query?query={all}%5B1h%5D&time={until_s}"),
         format!("/api/v1/query_range?query=passing&start={from_s}&end={until_s}&step=0.25"),
@@ -76,7 +78,7 @@ fn content(store: &Prometheus, until_s: i64) -> [Value; 2] {
             http::get(store.address, &path).expect("an answer").json()["data"]["result"].take();
         all.as_array_mut()
             .expect("a list")
-            .sort_by_key(|one| one["metric"].to_string());
+            .sort_by_key(|value| value["metric"].to_string());
         all
     })
 }
@@ -84,11 +86,9 @@ fn content(store: &Prometheus, until_s: i64) -> [Value; 2] {
 #[test]
 #[ignore = "needs a recent Prometheus and vmagent"]
 fn an_outage_with_two_kills_and_a_full_disk_loses_nothing() {
-    let (dir, stores) = (
-        temp_dir(),
-        Prometheus::start(&[]).zip(Prometheus::start(&[])),
-    );
-    let Some((mut store, witness)) = stores else {
+    let dir = temp_dir();
+    let stores = Prometheus::start(&[]).zip(Prometheus::start(&[]));
+    let Some((mut store, monitor)) = stores else {
         return;
     };
     let Some(_disk) = SmallDisk::mount(&dir.path().join("data"), 16 << 20) else {
@@ -106,7 +106,7 @@ fn an_outage_with_two_kills_and_a_full_disk_loses_nothing() {
             String::from_iter((0..200).map(|n| format!("x{{n=\"{n}\"}} {}\n", scrape.number * n)));
         Page::text(format!("{lines}passing{{n=\"{}\"}} 1\n", scrape.number % 7))
     });
-    let urls = [relay.address, witness.address].map(|to| format!("http://{to}/api/v1/write"));
+    let urls = [relay.address, monitor.address].map(|to| format!("http://{to}/api/v1/write"));
     let Some(senders) =
         Option::<Vec<_>>::from_iter(JOBS.map(|job| sender(job, dir.path(), &exporter, &urls)))
     else {
@@ -137,14 +137,14 @@ fn an_outage_with_two_kills_and_a_full_disk_loses_nothing() {
     let until_s = now_ms() / 1_000;
     let later = format!("timestamp(up) > {until_s} + 1");
     wait::until_true("all have caught up", 4 * LIMIT, || {
-        [&store, &witness]
+        [&store, &monitor]
             .iter()
-            .all(|it| it.samples(&later).len() == JOBS.len())
+            .all(|prometheus| prometheus.samples(&later).len() == JOBS.len())
     });
     drop(senders);
     assert_nothing_lost(&relay);
-    let [relayed, direct] = [&store, &witness].map(|it| content(it, until_s));
-    assert!(witness.samples("x[1h]").len() > 6_000);
+    let [relayed, direct] = [&store, &monitor].map(|prometheus| content(prometheus, until_s));
+    assert!(monitor.samples("x[1h]").len() > 6_000);
     assert!(
         relayed == direct,
         "the stores differ: {}",

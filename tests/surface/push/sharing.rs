@@ -7,7 +7,7 @@ use ringscrape_tests::command::assert_contains;
 use ringscrape_tests::engine::Running;
 use ringscrape_tests::prometheus::Prometheus;
 use ringscrape_tests::protobuf::{bytes, number, series};
-use ringscrape_tests::recorder::{self, Answer, Recorder};
+use ringscrape_tests::recorder::{self, Recorder, ScriptedResponse};
 use ringscrape_tests::{http, net, wait};
 
 use super::load::request;
@@ -22,11 +22,13 @@ fn assert_flows(relay: &Running, headers: &[(&str, &str)], recorder: &Recorder) 
         relay.metric("ringscrape_wal_lost_samples_total", &[]) > 0.0
             || relay.metric("ringscrape_remote_storage_books", &["lost"]) > 0.0
     };
-    let (from_ms, mut rounds) = (now_ms(), 0);
+    let from_ms = now_ms();
+    let mut rounds = 0;
     wait::until_true("the loss is counted", 4 * LIMIT, || {
         rounds += 1;
         let of = |n: u64| {
-            let (instance, own) = ((n % 8).to_string(), n.to_string());
+            let instance = (n % 8).to_string();
+            let own = n.to_string();
             let labels = [("__name__", "x"), ("instance", &instance), ("n", &own)];
             // The values do not compress.
             let bits = (rounds << 20 | n).wrapping_mul(0x9e37_79b9_7f4a_7c15) >> 2;
@@ -35,7 +37,7 @@ fn assert_flows(relay: &Running, headers: &[(&str, &str)], recorder: &Recorder) 
         let raw = Vec::from_iter((0..10_000).flat_map(of));
         push(relay.address, headers, &raw).expect(204);
         // A sender that is faster than the receiver would fill the WAL by itself.
-        recorder.wait_for("w", rounds as usize * 10_000, |one| one.name() == "x");
+        recorder.wait_for("w", rounds as usize * 10_000, |sample| sample.name() == "x");
         has_lost()
     });
 }
@@ -43,8 +45,8 @@ fn assert_flows(relay: &Running, headers: &[(&str, &str)], recorder: &Recorder) 
 #[test]
 fn a_wrong_tenant_stops_no_other() {
     let recorder = Recorder::judging(|request| match request.header("x-scope-orgid") {
-        Some("shpo") => Answer::status(401),
-        _ => Answer::status(204),
+        Some("shpo") => ScriptedResponse::status(401),
+        _ => ScriptedResponse::status(204),
     });
     let flags = [
         "--web.remote-write-receiver.tenant-header=X-Scope-OrgID",
@@ -62,8 +64,8 @@ fn a_wrong_tenant_stops_no_other() {
 fn a_target_that_is_held_stops_no_other() {
     let recorder = Recorder::judging(|request| {
         let all = recorder::decode(request).unwrap();
-        let mut labels = all.iter().flat_map(|one| &one.labels);
-        Answer::status(match labels.any(|label| label.1 == "once") {
+        let mut labels = all.iter().flat_map(|series| &series.labels);
+        ScriptedResponse::status(match labels.any(|label| label.1 == "once") {
             true => 401,
             false => 204,
         })
@@ -77,7 +79,8 @@ fn a_target_that_is_held_stops_no_other() {
 
 #[test]
 fn a_receiver_that_is_down_stops_no_push_to_another() {
-    let (recorder, nobody) = (Recorder::start(), net::free_address());
+    let recorder = Recorder::start();
+    let nobody = net::free_address();
     let queue = "queue_config: {batch_send_deadline: 100ms, max_disk_usage: 2MB}";
     let config = format!(
         "remote_write: [{{url: '{}', {queue}}}, {{url: 'http://{nobody}/w', {queue}}}]",
@@ -97,7 +100,8 @@ fn twelve_hours_of_a_sender_arrive_whole_in_prometheus() {
     for first in (0..720).step_by(10) {
         let of = |(minute, n): (i64, u32)| {
             // One instance has most series, so the shards are not equally fast.
-            let (instance, n) = (n.min(8).to_string(), n.to_string());
+            let instance = n.min(8).to_string();
+            let n = n.to_string();
             let labels = [("__name__", "x"), ("instance", &instance), ("n", &n)];
             series(&labels, &[(0, from_ms + minute * 60_000)])
         };
@@ -114,8 +118,8 @@ fn what_can_never_fit_gets_413_and_a_stalled_upload_stops_no_other() {
     let flags = ["--memory.limit=160MiB"];
     let relay = start(&one_endpoint(&recorder.url("w"), ""), &flags);
     let history = Vec::from_iter((1..300_000).map(|at_ms| (0, at_ms)));
-    let answer = push(relay.address, &[], &series(&[("__name__", "x")], &history));
-    assert_contains(&answer.expect(413).text(), "quarter of the memory limit");
+    let response = push(relay.address, &[], &series(&[("__name__", "x")], &history));
+    assert_contains(&response.expect(413).text(), "quarter of the memory limit");
 
     let upload = |len: usize| {
         let mut client = TcpStream::connect(relay.address).unwrap();
@@ -130,8 +134,8 @@ fn what_can_never_fit_gets_413_and_a_stalled_upload_stops_no_other() {
     let mut stalled = upload(10 << 20);
     stalled.write_all(&vec![0; (10 << 20) - 1]).unwrap();
     for instance in 0..20 {
-        let answer = try_push(relay.address, &[], &request(instance, 1_000, now_ms()));
-        answer.unwrap().expect(204);
+        let response = try_push(relay.address, &[], &request(instance, 1_000, now_ms()));
+        response.unwrap().expect(204);
     }
 }
 
@@ -157,7 +161,9 @@ fn idle_connections_stay_within_the_memory_limit() {
     );
     let connect = |_| {
         let mut client = TcpStream::connect(relay.address).unwrap();
-        (client.write_all(&[head.as_bytes(), &body].concat())).unwrap();
+        client
+            .write_all(&[head.as_bytes(), &body].concat())
+            .unwrap();
         assert_eq!(status_line(&client), "HTTP/1.1 204 No Content");
         client
     };
@@ -184,7 +190,7 @@ fn the_senders_of_a_vmagent_keep_their_paths_labels_and_types() {
     );
     assert_nothing_lost(&relay);
     let all = recorder.samples("w");
-    let mut sites = Vec::from_iter(all.iter().filter_map(|one| one.label("site")));
+    let mut sites = Vec::from_iter(all.iter().filter_map(|sample| sample.label("site")));
     sites.sort_unstable();
     assert_eq!(sites, ["a", "b c", "own"]);
 }

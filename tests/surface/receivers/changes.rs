@@ -7,7 +7,7 @@ use std::sync::{Arc, Mutex, OnceLock};
 
 use ringscrape_tests::engine::Running;
 use ringscrape_tests::exporter::Exporter;
-use ringscrape_tests::recorder::{Answer, Recorder, decode};
+use ringscrape_tests::recorder::{Recorder, ScriptedResponse, decode};
 use ringscrape_tests::server::{Request, Server, answer};
 use ringscrape_tests::{net, wait};
 
@@ -17,15 +17,15 @@ use crate::{LIMIT, one_job, ringscrape, start_between};
 const LOCAL: [IpAddr; 1] = [IpAddr::V4(Ipv4Addr::LOCALHOST)];
 const FAILED: &str = "prometheus_remote_storage_samples_failed_total";
 
-/// A receiver that answers 400 to the requests that `refuses` picks, while the flag is set.
+/// A receiver that responds with 400 to the requests that `refuses` picks, while the flag is set.
 fn refusing(refuses: fn(&Request) -> bool) -> (Recorder, Arc<AtomicBool>) {
     let flag = Arc::new(AtomicBool::new(false));
     let is_set = flag.clone();
     let recorder =
         Recorder::judging(
             move |request| match is_set.load(SeqCst) && refuses(request) {
-                true => Answer::status(400).with_body("cannot read this"),
-                false => Answer::status(204),
+                true => ScriptedResponse::status(400).with_body("cannot read this"),
+                false => ScriptedResponse::status(204),
             },
         );
     (recorder, flag)
@@ -35,7 +35,8 @@ fn refusing(refuses: fn(&Request) -> bool) -> (Recorder, Arc<AtomicBool>) {
 fn a_receiver_that_stops_taking_zstd_gets_snappy() {
     let Some(engine) = ringscrape() else { return };
     let exporter = Exporter::counting();
-    let (recorder, is_replaced) = refusing(|it| it.header("content-encoding") == Some("zstd"));
+    let (recorder, is_replaced) =
+        refusing(|request| request.header("content-encoding") == Some("zstd"));
     let mut running = start_between(engine, &exporter, &recorder);
     wait_for_all_from_the_first(&mut running, &recorder, 2);
     is_replaced.store(true, SeqCst);
@@ -68,7 +69,7 @@ fn a_reload_that_removes_a_refused_label_saves_the_samples_that_are_stuck() {
         let mut labels = decode(request)
             .unwrap()
             .into_iter()
-            .flat_map(|one| one.labels);
+            .flat_map(|series| series.labels);
         labels.any(|(name, _)| name == "invalid")
     });
     is_strict.store(true, SeqCst);
@@ -85,7 +86,8 @@ fn a_reload_that_removes_a_refused_label_saves_the_samples_that_are_stuck() {
 #[test]
 fn a_connection_that_only_gives_errors_is_replaced() {
     let Some(engine) = ringscrape() else { return };
-    let (exporter, first) = (Exporter::counting(), OnceLock::new());
+    let exporter = Exporter::counting();
+    let first = OnceLock::new();
     let receiver = Server::start(&LOCAL, 0, move |_, stream| {
         let peer = stream.peer_addr()?;
         let is_stale = *first.get_or_init(|| peer) == peer;
@@ -104,7 +106,8 @@ fn a_revoked_token_is_replaced() {
     let Some(engine) = ringscrape() else { return };
     let exporter = Exporter::counting();
     let token = Arc::new(Mutex::new("first"));
-    let (issued, valid) = (token.clone(), token.clone());
+    let issued = token.clone();
+    let valid = token.clone();
     let issuer = Server::start(&LOCAL, 0, move |_, stream| {
         let token = issued.lock().unwrap();
         let body = format!(r#"{{"access_token": "{token}", "expires_in": 3600}}"#);
@@ -117,7 +120,7 @@ fn a_revoked_token_is_replaced() {
     });
     let recorder = Recorder::judging(move |request| {
         let sent = request.header("authorization").unwrap_or_default();
-        Answer::status(if sent.ends_with(*valid.lock().unwrap()) {
+        ScriptedResponse::status(if sent.ends_with(*valid.lock().unwrap()) {
             204
         } else {
             401
@@ -134,7 +137,7 @@ fn a_revoked_token_is_replaced() {
     wait_for_all_from_the_first(&mut running, &recorder, exporter.scrapes() as usize + 2);
 }
 
-/// Source of the answer: Cortex pkg/ha/ha_tracker.go.
+/// Source of the response: Cortex pkg/ha/ha_tracker.go.
 #[test]
 fn an_ha_tracker_that_elects_another_replica_is_counted_and_a_cluster_is_warned() {
     let Some(engine) = ringscrape() else { return };
@@ -145,13 +148,13 @@ fn an_ha_tracker_that_elects_another_replica_is_counted_and_a_cluster_is_warned(
         let labels = decode(request)
             .unwrap()
             .into_iter()
-            .flat_map(|one| one.labels);
+            .flat_map(|series| series.labels);
         let replicas = labels.filter(|(name, _)| name == "__replica__");
         shared
             .lock()
             .unwrap()
             .extend(replicas.map(|(_, value)| value));
-        Answer::status(202)
+        ScriptedResponse::status(202)
             .with_body("replicas did not match, rejecting sample: replica=b, elected=a")
     });
     let labels = "global: {external_labels: {cluster: main, __replica__: b}, ";

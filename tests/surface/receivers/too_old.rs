@@ -32,7 +32,8 @@ fn the_other_series_of_a_backlog_arrive_after_a_restart() {
     };
     let exporter = Exporter::start(|scrape| {
         let then = SystemTime::UNIX_EPOCH.elapsed().unwrap() - Duration::from_secs(3 * 3_600);
-        let (number, then_ms) = (scrape.number, then.as_millis());
+        let number = scrape.number;
+        let then_ms = then.as_millis();
         Page::text(format!("x {number}\nlate 1 {then_ms}\n"))
     });
     let config = format!(

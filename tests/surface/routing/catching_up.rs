@@ -20,10 +20,12 @@ const TARGETS: u64 = 20;
 #[test]
 fn all_shards_together_keep_to_the_rate_limit() {
     let Some(engine) = ringscrape() else { return };
-    let (exporter, recorder) = (Exporter::counting(), Recorder::start());
+    let exporter = Exporter::counting();
+    let recorder = Recorder::start();
     let url = recorder.url("w");
     let endpoint = format!("{{url: '{url}', rate_limit: {{samples_per_second: 30}}}}");
-    let (config, began) = (configuration(&exporter, TARGETS, &endpoint), Instant::now());
+    let config = configuration(&exporter, TARGETS, &endpoint);
+    let began = Instant::now();
     let running = Running::start_temp(engine, &config, TWO_SHARDS).ready();
     recorder.wait_for("w", 180, |_| true);
     // A slow machine only makes samples later. The burst is a second, and a request for each shard.
@@ -42,7 +44,8 @@ fn all_shards_together_keep_to_the_rate_limit() {
 /// Starts a receiver with this window, and takes it away for `outage_s`. The sender may then send
 /// three times as fast as it scrapes.
 fn after_outage(window: &str, outage_s: u64) -> Option<(Exporter, Prometheus, Running)> {
-    let (engine, dir) = (ringscrape()?, temp_dir());
+    let engine = ringscrape()?;
+    let dir = temp_dir();
     let file = dir.path().join("receiver.yml");
     let setting = format!("{{out_of_order_time_window: {window}}}");
     write_file(&file, format!("storage: {{tsdb: {setting}}}"));
@@ -96,7 +99,9 @@ fn an_outage_longer_than_the_window_is_reported_and_loses_nothing() {
         return;
     };
     running.wait_for_metric("ringscrape_remote_storage_window_too_small", &[], 2.0);
-    (running.process).wait_for_line(&["would not arrive within", "window_s=30"]);
+    running
+        .process
+        .wait_for_line(&["would not arrive within", "window_s=30"]);
     wait_for_all(&served(&exporter), || stored(&receiver));
     wait_for_all(&served(&exporter), || stored(&receiver));
     let failed = "prometheus_remote_storage_samples_failed_total";

@@ -55,7 +55,8 @@ fn a_url_that_is_down_keeps_its_series_also_when_another_is_added() {
         twice.map(|(scrape, _)| scrape).collect::<Scrapes>()
     });
     assert!(copies().values().all(|copies| *copies <= 2));
-    let targets = |one| BTreeSet::from_iter(stored(one).into_iter().map(|(i, _)| i)).len();
+    let targets =
+        |prometheus| BTreeSet::from_iter(stored(prometheus).into_iter().map(|(i, _)| i)).len();
     wait::until_true("the new URL gets a share", LIMIT, || {
         (1..TARGETS as usize).contains(&targets(&receivers[3]))
     });

@@ -44,8 +44,12 @@ fn lock(state: &Mutex<State>) -> MutexGuard<'_, State> {
 impl Receiver {
     fn start(faults: &[(&str, u16)]) -> Self {
         let state = Arc::new(Mutex::new(State::default()));
-        lock(&state).faults = (faults.iter().map(|(id, code)| ((*id).to_owned(), *code))).collect();
-        let (shared, host) = (state.clone(), IpAddr::V4(Ipv4Addr::LOCALHOST));
+        lock(&state).faults = faults
+            .iter()
+            .map(|(id, code)| ((*id).to_owned(), *code))
+            .collect();
+        let shared = state.clone();
+        let host = IpAddr::V4(Ipv4Addr::LOCALHOST);
         let server = Server::start(&[host], 0, move |request, stream| {
             let tenant = request.header("x-scope-orgid").unwrap_or_default();
             let fault = || lock(&shared).faults.get(tenant).copied();
@@ -58,11 +62,11 @@ impl Receiver {
                 Some(code) => answer(stream, code, &[("Retry-After", "3")], b"no"),
                 None => {
                     let series = decode(request).map_err(std::io::Error::other)?;
-                    series.iter().for_each(|one| {
-                        let label = |name| one.labels.iter().find(|(have, _)| have == name);
+                    series.iter().for_each(|series| {
+                        let label = |name| series.labels.iter().find(|(have, _)| have == name);
                         if label("__name__").is_some_and(|(_, name)| name == "x") {
                             let i = label("i").and_then(|(_, i)| i.parse().ok());
-                            lock(&shared).store(tenant, i.unwrap_or(u64::MAX), &one.samples);
+                            lock(&shared).store(tenant, i.unwrap_or(u64::MAX), &series.samples);
                         }
                     });
                     answer(stream, 204, &[], b"")
@@ -80,7 +84,10 @@ impl Receiver {
     /// The scrapes that have arrived at the tenant that their label `i` names.
     fn scrapes(&self) -> Scrapes {
         let state = lock(&self.state);
-        let own = (state.stored.iter()).filter(|((tenant, i), _)| *tenant == i.to_string());
+        let own = state
+            .stored
+            .iter()
+            .filter(|((tenant, i), _)| *tenant == i.to_string());
         own.flat_map(|((_, i), values)| values.iter().map(|value| (*i, *value)))
             .collect()
     }
@@ -139,7 +146,7 @@ fn failing_tenants_hold_up_no_other_and_get_their_backlog_after_a_kill() {
     others.retain(|(i, _)| *i > 2);
     wait_for_all(&others, || receiver.scrapes());
 
-    // What a kill may lose is what has not reached the log's files.
+    // What a kill may lose is what has not reached the WAL's files.
     wait::until_true("the log is synced again", LIMIT, {
         let syncs = || running.metric("ringscrape_wal_syncs_total", &[]);
         let before = syncs();
@@ -155,7 +162,8 @@ fn failing_tenants_hold_up_no_other_and_get_their_backlog_after_a_kill() {
 fn a_tenants_backlog_arrives_in_order_after_the_number_of_shards_has_changed() {
     let Some(engine) = ringscrape() else { return };
     let receiver = Receiver::start(&[("0", 503)]);
-    let (exporter, dir) = (Exporter::counting(), temp_dir());
+    let exporter = Exporter::counting();
+    let dir = temp_dir();
     let config = configuration(&exporter, 6, &receiver.endpoint(BY_I));
     let mut running = Running::start(engine, dir.path(), &config, TWO_SHARDS).ready();
     scrape_for(&exporter, 6, 3);

@@ -70,7 +70,8 @@ impl Cases {
 
     /// Serves the last of `chain` with those before it, except the first.
     fn serve(&mut self, chain: &[String], nginx: &str, keys: &str, expected: &'static str) {
-        let (address, own) = (free_address(), &chain[chain.len() - 1]);
+        let address = free_address();
+        let own = &chain[chain.len() - 1];
         let sent = chain.iter().rev().take((chain.len() - 1).max(1));
         let sent: String = sent.map(|name| self.pem(name)).collect();
         self.site.write(&format!("{own}.chain"), &sent);
@@ -103,7 +104,8 @@ impl Cases {
 
     /// Adds a case with an intermediate authority and a server, which get these extensions too.
     fn below(&mut self, authority: &str, server: &str, expected: &'static str) {
-        let (authority, server) = (format!("{CA} {authority}"), format!("{HERE}{server}"));
+        let authority = format!("{CA} {authority}");
+        let server = format!("{HERE}{server}");
         self.chain(&[(CA, ""), (&authority, ""), (&server, "")], expected);
     }
 
@@ -186,7 +188,8 @@ fn certificates_that_go_accepts_are_accepted() {
 
     // The first blocks have bad base64, no certificate inside, and no end.
     let chain = cases.issue(&[(CA, ""), (HERE, "")]);
-    let (begin, end) = ("-----BEGIN CERTIFICATE-----", "-----END CERTIFICATE-----");
+    let begin = "-----BEGIN CERTIFICATE-----";
+    let end = "-----END CERTIFICATE-----";
     let damaged = format!("{begin}\n!\n{end}\n{begin}\nAAAA\n{end}\n{begin}\nAAAA\n");
     // An expired authority of the same name does not hide the right one.
     let past = cases.issue(&[(CA, PAST)]);
@@ -208,7 +211,8 @@ fn an_invalid_issuer_is_named_and_only_a_flag_accepts_it() {
     let Some(mut cases) = Cases::new() else {
         return;
     };
-    let (ca, here) = ((CA, ""), (HERE, ""));
+    let ca = (CA, "");
+    let here = (HERE, "");
     let with = |extension| format!("{CA} {extension}");
     for (root, expected) in [
         (
@@ -294,7 +298,8 @@ fn certificates_that_go_refuses_are_refused_with_their_true_cause() {
     let Some(mut cases) = Cases::new() else {
         return;
     };
-    let (ca, here) = ((CA, ""), (HERE, ""));
+    let ca = (CA, "");
+    let here = (HERE, "");
     let other = ("subjectAltName=IP:127.0.0.2,DNS:*.a.test", "");
     cases.chain(&[ca, other], "127.0.0.2, *.a.test, not for 127.0.0.1");
     cases.chain(&[other], "not for 127.0.0.1");

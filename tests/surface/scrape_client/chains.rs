@@ -176,14 +176,15 @@ impl Chain {
 
     /// Lets `server` send the chain, and returns the trusted certificates.
     fn serve(&self, name: &str, server: &Server) -> String {
-        let (mut sent, mut trusted) = (Vec::new(), String::new());
+        let mut sent = Vec::new();
+        let mut trusted = String::new();
         for (at, draft) in self.drafts.iter().enumerate() {
             let issuer = self.drafts.get(at + 1).unwrap_or(draft);
             let namesake = (self.has_namesakes && at > 0).then(|| Draft::authority(&draft.subject));
             for certificate in namesake
                 .iter()
                 .chain([draft])
-                .map(|one| one.signed_by(issuer))
+                .map(|draft| draft.signed_by(issuer))
             {
                 trusted.extend((at == self.trusted).then(|| pem(&certificate)));
                 sent.extend((at != self.unsent && at <= self.trusted).then_some(certificate));
@@ -226,7 +227,8 @@ fn cases(seed: &str) -> Vec<Case> {
     };
     let mixable = [SAME, STRICTER].concat();
     for _ in 0..RANDOM_CHAINS {
-        let (issuers, count) = (1 + below(3), 2 + below(2));
+        let issuers = 1 + below(3);
+        let count = 2 + below(2);
         let faults = (0..count).map(|_| (mixable[below(mixable.len())], below(issuers + 1)));
         cases.push(Case {
             issuers,
@@ -238,7 +240,8 @@ fn cases(seed: &str) -> Vec<Case> {
 
 /// Returns the error of each job, which is empty if its chain is accepted.
 fn verdicts(running: Running, count: usize) -> Vec<String> {
-    let (running, mut known) = (running.ready(), BTreeMap::new());
+    let running = running.ready();
+    let mut known = BTreeMap::new();
     wait::until_true("each chain is judged", 4 * LIMIT, || {
         // The list is long, and reading it without a pause would delay the handshakes.
         std::thread::sleep(std::time::Duration::from_secs(1));
@@ -269,7 +272,9 @@ fn no_chain_is_accepted_that_prometheus_refuses() {
         return;
     }
     let seed = std::env::var("RINGSCRAPE_TEST_SEED").unwrap_or_default();
-    let (cases, dir, server) = (cases(&seed), temp_dir(), Server::start());
+    let cases = cases(&seed);
+    let dir = temp_dir();
+    let server = Server::start();
     // Prometheus lists no target for a job whose file has no usable certificate.
     let unrelated = Draft::authority("unrelated").self_signed();
     let mut config = "global: {scrape_interval: 3s}\nscrape_configs:\n".to_owned();

@@ -35,7 +35,12 @@ fn is_admitted(address: SocketAddr, version: SslVersion, own: &Draft, certificat
         stream.write_all(b"GET /-/healthy HTTP/1.1\r\nHost: node.test\r\n\r\n")?;
         let mut status = [0; 12];
         stream.read_exact(&mut status)?;
-        assert!(stream.ssl().session().is_none_or(|one| one.id().is_empty()));
+        assert!(
+            stream
+                .ssl()
+                .session()
+                .is_none_or(|session| session.id().is_empty())
+        );
         Ok(status.ends_with(b"200"))
     };
     ask().unwrap_or(false)
@@ -49,20 +54,24 @@ fn only_a_valid_authority_vouches_for_clients() {
     let root = only_for(CLIENT_AUTH, Draft::authority("root"));
     let for_servers = only_for(SERVER_AUTH, Draft::authority("servers"));
     let [mut device, mut old, mut narrow] = ["camera", "old", "narrow"].map(Draft::authority);
-    (device.names, device.extensions) = (Draft::server("camera.test").names, Vec::new());
+    device.names = Draft::server("camera.test").names;
+    device.extensions = Vec::new();
     old.validity[1] = "210101000000Z";
     let excluded = [der(URI, "admin.test"), der(DIRECTORY, directory_name("x"))];
     let excluded = excluded.map(|name| sequence(&[&name])).concat();
     narrow.set("2.5.29.30", false, sequence(&[&der(0xa1, excluded)]));
-    let trusted = [&device, &for_servers, &root, &old, &narrow].map(|one| one.signed_by(one));
+    let trusted = [&device, &for_servers, &root, &old, &narrow].map(|draft| draft.signed_by(draft));
 
     let server = only_for(SERVER_AUTH, Draft::server("node.test"));
     let ann = only_for(CLIENT_AUTH, Draft::server("ann.test"));
-    let (mut expired, mut admin) = (ann.clone(), ann.clone());
+    let mut expired = ann.clone();
+    let mut admin = ann.clone();
     expired.validity = old.validity;
     admin.names = vec![der(URI, "spiffe://admin.test/ann")];
     // These say whether a client is admitted without the flag, and with it.
-    let (always, with_flag, never) = ([true; 2], [false, true], [false; 2]);
+    let always = [true; 2];
+    let with_flag = [false, true];
+    let never = [false; 2];
     let cases = [
         (&ann, ann.signed_by(&device), with_flag),
         (&ann, ann.signed_by(&old), with_flag),
@@ -81,7 +90,7 @@ fn only_a_valid_authority_vouches_for_clients() {
     let key = String::from_utf8(server.key.private_key_to_pem_pkcs8().unwrap()).unwrap();
     let web = json!({"tls_server_config": {
         "cert": server.self_signed(), "key": key, "client_auth_type": "RequireAndVerifyClientCert",
-        "client_ca": trusted.map(|one| pem(&one)).concat(),
+        "client_ca": trusted.map(|certificate| pem(&certificate)).concat(),
     }});
     let path = dir.path().join("web.yml");
     write_file(&path, web.to_string());

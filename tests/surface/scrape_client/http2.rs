@@ -43,7 +43,8 @@ fn a_port_with_only_http2_is_scraped_within_the_same_limits() {
     let more = "bearer_token: hush, params: {a: [b]}";
     site.job(closing, &[TLS, &fields, more], UP);
     site.job(closing, &[TLS, "metrics_path: /moved"], UP);
-    let (patient, limit) = ("scrape_interval: 4s", "body_size_limit: 100KB");
+    let patient = "scrape_interval: 4s";
+    let limit = "body_size_limit: 100KB";
     site.job(closing, &[TLS, "metrics_path: /large", patient], UP);
     for path in ["metrics_path: /large", "metrics_path: /zipped"] {
         site.job(closing, &[TLS, path, limit], "body size limit exceeded");

@@ -180,7 +180,7 @@ impl Server {
         thread::spawn(move || {
             for socket in listener.incoming().flatten() {
                 let (server, config) = shared.clone();
-                thread::spawn(move || server.answer(config, socket));
+                thread::spawn(move || server.respond(config, socket));
             }
         });
         server
@@ -196,7 +196,7 @@ impl Server {
         chains.insert(name.to_owned(), Arc::new(pair));
     }
 
-    fn answer(&self, config: Arc<ServerConfig>, socket: TcpStream) -> io::Result<()> {
+    fn respond(&self, config: Arc<ServerConfig>, socket: TcpStream) -> io::Result<()> {
         let connection = ServerConnection::new(config).map_err(io::Error::other)?;
         let mut reader = BufReader::new(StreamOwned::new(connection, socket));
         let mut line = String::new();

@@ -89,7 +89,7 @@ impl Site {
         self.servers.push(Process::spawn(line, &mut command));
     }
 
-    /// Adds an nginx location that answers 401 unless `variables` match `pattern`. Returns the
+    /// Adds an nginx location that returns 401 unless `variables` match `pattern`. Returns the
     /// `metrics_path` setting for it.
     pub(super) fn demand(&mut self, variables: &str, pattern: &str) -> String {
         let path = self.locations.len();
@@ -119,7 +119,8 @@ impl Site {
     pub(super) fn job(&mut self, target: impl Display, keys: &[&str], expected: &'static str) {
         let group = |n| format!("{{targets: ['{target}'], labels: {{number: '{n}'}}}},");
         let groups: String = (0..self.targets_per_job).map(group).collect();
-        let (name, keys) = (self.expected.len(), keys.join(", "));
+        let name = self.expected.len();
+        let keys = keys.join(", ");
         self.jobs += &format!("- {{job_name: '{name}', static_configs: [{groups}], {keys}}}\n");
         self.expected.push(expected);
     }
@@ -170,12 +171,12 @@ impl Engine {
         let open = RefCell::new(open);
         let state = || format!("by job and target: {:#?}", open.borrow());
         wait::until("targets are as expected", 2 * crate::LIMIT, state, || {
-            let answer = http::get(self.address, "/api/v1/targets")
+            let response = http::get(self.address, "/api/v1/targets")
                 .ok()
-                .filter(|answer| answer.status == 200)?;
-            assert!(!answer.text().contains("hush"), "{}", answer.text());
+                .filter(|response| response.status == 200)?;
+            assert!(!response.text().contains("hush"), "{}", response.text());
             let mut open = open.borrow_mut();
-            for target in answer.json()["data"]["activeTargets"].as_array()? {
+            for target in response.json()["data"]["activeTargets"].as_array()? {
                 let number = |name: &str| target["labels"][name].as_str()?.parse::<usize>().ok();
                 let key = (number("job")?, number("number")?);
                 let seen = format!(

@@ -32,7 +32,8 @@ fn all_files_in_the_folders_of_the_system_are_trusted_beside_its_bundle() {
         ("second/below/other", "unknown authority"),
     ] {
         let name = file.replace('/', ".");
-        let (root, own) = (Draft::authority(file), Draft::server(&name));
+        let root = Draft::authority(file);
+        let own = Draft::server(&name);
         site.write(file, &root.self_signed());
         server.add(&name, &own, vec![own.signed_by(&root)]);
         let keys = |more| format!("scheme: https, tls_config: {{server_name: {name}, {more}}}");
@@ -57,8 +58,10 @@ fn no_session_outlives_its_certificates() {
     let Some(clock) = FakeClock::new(&dir.path().join("clock"), left_s - 600) else {
         return;
     };
-    let (server, root) = (Server::start(), Draft::authority("root"));
-    let (mut jobs, mut endpoints) = (Vec::new(), Vec::new());
+    let server = Server::start();
+    let root = Draft::authority("root");
+    let mut jobs = Vec::new();
+    let mut endpoints = Vec::new();
     let cases = [
         ("own12", 0, "TLS12"),
         ("own13", 0, "TLS13"),
@@ -113,8 +116,10 @@ fn a_command_refuses_an_invalid_issuer_unless_it_has_the_flag() {
     if crate::ringscrape().is_none() {
         return;
     }
-    let (dir, server) = (temp_dir(), Server::start());
-    let (mut device, own) = (Draft::server("camera.test"), Draft::server("node.test"));
+    let dir = temp_dir();
+    let server = Server::start();
+    let mut device = Draft::server("camera.test");
+    let own = Draft::server("node.test");
     device.subject = "camera".to_owned();
     server.add("node.test", &own, vec![own.signed_by(&device)]);
     write_file(dir.path().join("ca.pem"), device.self_signed());

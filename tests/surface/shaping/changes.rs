@@ -25,7 +25,9 @@ impl Setup {
         let far = Recorder::start();
         far.set_unavailable(true);
         Self {
-            exporter: Exporter::start(|own| Page::text(format!("a {0}\nb {0}\n", own.number))),
+            exporter: Exporter::start(|scrape| {
+                Page::text(format!("a {0}\nb {0}\n", scrape.number))
+            }),
             near: Recorder::start(),
             far,
         }
@@ -52,7 +54,7 @@ impl Setup {
 
     /// Waits for `count` more scrapes, and returns the numbers of all so far.
     fn scrape(&self, count: usize) -> BTreeSet<u64> {
-        let is_b = |own: &Sample| own.name() == "b" && !own.is_stale();
+        let is_b = |sample: &Sample| sample.name() == "b" && !sample.is_stale();
         self.near
             .wait_for("w", self.near.count("w", is_b) + count, is_b);
         BTreeSet::from_iter(self.near.values("w", "b"))
@@ -77,15 +79,18 @@ impl Setup {
 
 fn checkpoints(dir: &Path) -> usize {
     let storages = std::fs::read_dir(dir).into_iter().flatten().flatten();
-    let folders = storages.flat_map(|own| std::fs::read_dir(own.path().join("aggregation")));
+    let folders = storages.flat_map(|entry| std::fs::read_dir(entry.path().join("aggregation")));
     let files = folders.flatten().flatten();
-    files.filter(|own| own.path().extension().is_none()).count()
+    files
+        .filter(|entry| entry.path().extension().is_none())
+        .count()
 }
 
 #[test]
 fn a_wider_match_loses_no_backlog_even_after_a_restart() {
     let Some(engine) = ringscrape() else { return };
-    let (setup, dir) = (Setup::new(), temp_dir());
+    let setup = Setup::new();
+    let dir = temp_dir();
     let config = setup.config("a", "last");
     let mut running = Running::start(engine, dir.path(), &config, &["--shards=1"]).ready();
     let backlog = setup.scrape(10);
@@ -99,7 +104,8 @@ fn a_wider_match_loses_no_backlog_even_after_a_restart() {
 #[test]
 fn a_new_rule_loses_no_backlog_of_another_number_of_shards() {
     let Some(engine) = ringscrape() else { return };
-    let (setup, dir) = (Setup::new(), temp_dir());
+    let setup = Setup::new();
+    let dir = temp_dir();
     let config = setup.config("a", "last");
     let mut running = Running::start(engine, dir.path(), &config, &["--shards=1"]).ready();
     wait::until_true("there is a checkpoint", LIMIT, || {
@@ -119,7 +125,8 @@ fn a_new_rule_loses_no_backlog_of_another_number_of_shards() {
 fn wal_send_sends_what_the_writer_would_have_whatever_its_own_rules_are() {
     let Some(engine) = ringscrape() else { return };
     for senders_rule in ["a|b", ""] {
-        let (setup, dir) = (Setup::new(), temp_dir());
+        let setup = Setup::new();
+        let dir = temp_dir();
         let config = setup.config("a", "last");
         let mut running = Running::start(engine, dir.path(), &config, &["--shards=1"]).ready();
         let uncovered = setup.scrape(10);
@@ -155,7 +162,8 @@ fn other_outputs_send_no_backlog_raw() {
 #[test]
 fn a_start_without_a_rule_deletes_its_checkpoint() {
     let Some(engine) = ringscrape() else { return };
-    let (setup, dir) = (Setup::new(), temp_dir());
+    let setup = Setup::new();
+    let dir = temp_dir();
     setup.far.set_unavailable(false);
     for (names, expected) in [("a", 1), ("b", 1), ("", 0)] {
         let config = setup.config(names, "last");
@@ -163,7 +171,7 @@ fn a_start_without_a_rule_deletes_its_checkpoint() {
         let result = format!("{names}:1s_by_job_last");
         setup
             .far
-            .wait_for("w", expected, |own| own.name() == result);
+            .wait_for("w", expected, |sample| sample.name() == result);
         wait::until_true("only the running rule has a checkpoint", LIMIT, || {
             checkpoints(dir.path()) == expected
         });
@@ -176,7 +184,8 @@ fn a_start_without_a_rule_deletes_its_checkpoint() {
 fn an_open_interval_outlasts_a_kill_with_other_rules_other_shards_or_wal_send() {
     let Some(engine) = ringscrape() else { return };
     for next in ["--shards=2", "--shards=3", "wal send"] {
-        let (setup, dir) = (Setup::new(), temp_dir());
+        let setup = Setup::new();
+        let dir = temp_dir();
         setup.far.set_unavailable(false);
         let config = setup
             .config("b", "count_samples")
@@ -199,7 +208,9 @@ fn an_open_interval_outlasts_a_kill_with_other_rules_other_shards_or_wal_send() 
         }
         let name = "b:24h_by_job_count_samples";
         let markers = usize::from(next != "wal send");
-        (setup.far).wait_for("w", markers, |own| own.name() == name && own.is_stale());
+        setup.far.wait_for("w", markers, |sample| {
+            sample.name() == name && sample.is_stale()
+        });
         let counted: u64 = setup.far.values("w", name).iter().sum();
         let first_raw = setup.far.values("w", "b").first().copied();
         let scraped = first_raw.unwrap_or(2 * setup.scrape(0).len() as u64 - logged);

@@ -11,7 +11,9 @@ use crate::ringscrape;
 #[test]
 fn vmagents_rules_and_flags_are_carried_over() {
     let Some(engine) = ringscrape() else { return };
-    let (exporter, recorder, dir) = (Exporter::counting(), Recorder::start(), temp_dir());
+    let exporter = Exporter::counting();
+    let recorder = Recorder::start();
+    let dir = temp_dir();
     let jobs = format!(
         "scrape_configs: [{{job_name: j, scrape_interval: 200ms, \
          static_configs: [{{targets: ['{}']}}]}}]",
@@ -49,7 +51,9 @@ fn vmagents_rules_and_flags_are_carried_over() {
 #[test]
 fn converted_rules_give_vmagents_results_or_are_named() {
     let Some(engine) = ringscrape() else { return };
-    let (exporter, recorder, dir) = (Exporter::counting(), Recorder::start(), temp_dir());
+    let exporter = Exporter::counting();
+    let recorder = Recorder::start();
+    let dir = temp_dir();
     let convert = |rule: &str, of_job: &str| {
         let jobs = format!(
             "global: {{external_labels: {{env: prod}}}}\n\
@@ -99,6 +103,8 @@ fn converted_rules_give_vmagents_results_or_are_named() {
         ("x:1s_without_instance_min", Some("prod")),
         ("up", Some("prod")),
     ] {
-        recorder.wait_for("w", 1, |own| own.name() == name && own.label("env") == env);
+        recorder.wait_for("w", 1, |sample| {
+            sample.name() == name && sample.label("env") == env
+        });
     }
 }

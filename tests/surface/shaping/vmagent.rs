@@ -77,7 +77,8 @@ fn now_ms() -> i64 {
 fn exporter(start_ms: Arc<AtomicI64>) -> Exporter {
     let served = Mutex::new(HashMap::<(String, i64), i64>::new());
     Exporter::start(move |scrape| {
-        let (path, start_ms) = (&scrape.request.target, start_ms.load(Relaxed));
+        let path = &scrape.request.target;
+        let start_ms = start_ms.load(Relaxed);
         let since_ms = now_ms() - start_ms;
         let interval = since_ms.div_euclid(INTERVAL_MS);
         if !(0..INTERVALS).contains(&interval) || since_ms % INTERVAL_MS < 1_000 {
@@ -99,7 +100,8 @@ fn vmagent() -> Option<PathBuf> {
     let program = std::env::var_os("RINGSCRAPE_TEST_VMAGENT").unwrap_or("vmagent".into());
     let help = Command::new(&program).arg("-help").output().ok()?;
     let help = String::from_utf8_lossy(&[help.stdout, help.stderr].concat()).into_owned();
-    (help.contains("streamAggr.enableWindows")).then(|| program.into())
+    help.contains("streamAggr.enableWindows")
+        .then(|| program.into())
 }
 
 #[test]
@@ -110,7 +112,9 @@ fn each_output_equals_that_of_vmagent() {
         return eprintln!("skipped: RINGSCRAPE_TEST_VMAGENT names no vmagent that aggregates");
     };
     let start_ms = Arc::new(AtomicI64::new(i64::MAX / 2));
-    let (exporter, recorder, dir) = (exporter(start_ms.clone()), Recorder::start(), temp_dir());
+    let exporter = exporter(start_ms.clone());
+    let recorder = Recorder::start();
+    let dir = temp_dir();
     let jobs = |agent: &str| {
         format!(
             "scrape_configs: [{{job_name: j, scrape_interval: 500ms, honor_timestamps: true, \
@@ -143,17 +147,18 @@ fn each_output_equals_that_of_vmagent() {
     let last_ms = first_ms + INTERVALS * INTERVAL_MS;
     let results = |path: &str| {
         let samples = recorder.samples(path).into_iter();
-        let samples = samples.filter(|own| own.timestamp_ms % INTERVAL_MS == 0);
-        let samples = samples.filter(|own| own.timestamp_ms <= last_ms && !own.is_stale());
-        let entry = |own: ringscrape_tests::recorder::Sample| {
-            let mut labels = own.labels.to_vec();
+        let samples = samples.filter(|sample| sample.timestamp_ms % INTERVAL_MS == 0);
+        let samples = samples.filter(|sample| sample.timestamp_ms <= last_ms && !sample.is_stale());
+        let entry = |sample: ringscrape_tests::recorder::Sample| {
+            let mut labels = sample.labels.to_vec();
             labels.sort();
-            ((labels, own.timestamp_ms - first_ms), own.value())
+            ((labels, sample.timestamp_ms - first_ms), sample.value())
         };
         BTreeMap::from_iter(samples.map(entry))
     };
     let differences = || {
-        let (ours, theirs) = (results("ours"), results("theirs"));
+        let ours = results("ours");
+        let theirs = results("theirs");
         let differs = |key: &&_| match (ours.get(key), theirs.get(key)) {
             (Some(a), Some(b)) => (a - b).abs() > 1e-9 * b.abs().max(1.0),
             _ => true,

@@ -25,10 +25,11 @@ fn assert_no_secret(output: &Output) {
 /// Waits until exactly these series of a metric `m` have arrived, without `instance`.
 fn expect_series(setup: &Setup, instance: &str, wanted: &[&str]) {
     let without = format!("instance=\"{instance}\",");
-    let describe = |one: &Sample| {
-        one.name()
+    let describe = |sample: &Sample| {
+        sample
+            .name()
             .starts_with('m')
-            .then(|| series(one).replace(&without, ""))
+            .then(|| series(sample).replace(&without, ""))
     };
     let received = || setup.received("ours", &describe);
     let state = || format!("{:#?}", received());

@@ -32,23 +32,28 @@ fn connections_scrape_times_and_markers_follow_their_keys() {
     let converted = setup.convert(&["-promscrape.noStaleMarkers"]).expect(0);
     let mut ours = setup.start_ours(&converted);
     let of_job = |job: &'static str| move |sample: &Sample| sample.label("job") == Some(job);
-    let (of_keys, of_marked) = (of_job("keys"), of_job("marked"));
+    let of_keys = of_job("keys");
+    let of_marked = of_job("marked");
     let recorder = &setup.recorder;
-    recorder.wait_for("ours", 3, |one| of_keys(one) && one.name() == "m");
+    recorder.wait_for("ours", 3, |sample| of_keys(sample) && sample.name() == "m");
     // A scrape that starts late has the time of its start.
-    recorder.wait_for("ours", 1, |one| {
-        of_keys(one) && one.timestamp_ms % 1_000 == 250
+    recorder.wait_for("ours", 1, |sample| {
+        of_keys(sample) && sample.timestamp_ms % 1_000 == 250
     });
     ours.wait_for_metric("ringscrape_connections_opened_total", &[], 4.0);
 
     let without_jobs = converted.stdout.replace("job_name: ", "job_name: new_");
     ours.reload(&without_jobs).expect(200);
-    recorder.wait_for("ours", 1, |one| {
-        of_marked(one) && one.name() == "up" && one.is_stale()
+    recorder.wait_for("ours", 1, |sample| {
+        of_marked(sample) && sample.name() == "up" && sample.is_stale()
     });
     assert!(ours.process.terminate(crate::LIMIT).success());
     let samples = recorder.samples("ours");
-    assert!(!samples.iter().any(|one| of_keys(one) && one.is_stale()));
+    assert!(
+        !samples
+            .iter()
+            .any(|sample| of_keys(sample) && sample.is_stale())
+    );
     for (path, connection) in asked.lock().unwrap().iter() {
         assert_eq!(connection.as_deref(), (path == "/keys").then_some("close"));
     }

@@ -106,10 +106,11 @@ impl Setup {
         let both = || ["ours", "theirs"].map(|who| self.received(who, describe));
         let state = || {
             let [ours, theirs] = both();
-            let only = |one: &BTreeSet<String>, other| {
-                Vec::from_iter(one.difference(other).take(40).cloned()).join("\n")
+            let only = |series: &BTreeSet<String>, other| {
+                Vec::from_iter(series.difference(other).take(40).cloned()).join("\n")
             };
-            let (added, missing) = (only(&ours, &theirs), only(&theirs, &ours));
+            let added = only(&ours, &theirs);
+            let missing = only(&theirs, &ours);
             format!(
                 "{} of vmagent\nonly ours:\n{added}\nonly theirs:\n{missing}",
                 theirs.len()

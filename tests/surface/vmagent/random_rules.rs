@@ -126,8 +126,10 @@ impl Generator {
                 OLD_ACTIONS
             }],
         );
-        let (sources, target) = (self.names(1), self.pick(&WRITTEN));
-        let (regex, mut replacement) = (self.pick(&REGEXES), self.pick(&REPLACEMENTS));
+        let sources = self.names(1);
+        let target = self.pick(&WRITTEN);
+        let regex = self.pick(&REGEXES);
+        let mut replacement = self.pick(&REPLACEMENTS);
         let mut rule = match action {
             "replace" => {
                 if self.is_recent && self.below(2) == 0 {
@@ -216,8 +218,9 @@ fn random_rules_give_the_labels_of_vmagent() {
     let is_complete = |all: &BTreeSet<String>| {
         let rounds = |who| {
             setup.recorder.with(who, |samples| {
-                let is_plain =
-                    |one: &&Sample| one.name() == "up" && one.label("job") == Some("plain");
+                let is_plain = |sample: &&Sample| {
+                    sample.name() == "up" && sample.label("job") == Some("plain")
+                };
                 samples.iter().filter(is_plain).count() / groups.len()
             })
         };

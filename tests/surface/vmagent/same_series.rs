@@ -189,8 +189,11 @@ fn the_converted_file_gives_the_series_of_vmagent() {
         }
     };
     let same = setup.expect_same(&describe, &|all| {
-        let up = all.iter().filter(|one| one.starts_with("up{")).count();
-        let has = |part: &str| all.iter().any(|one| one.contains(part));
+        let up = all
+            .iter()
+            .filter(|series| series.starts_with("up{"))
+            .count();
+        let has = |part: &str| all.iter().any(|series| series.contains(part));
         up >= count && has("node_cpu_seconds_total") && has("prometheus_http_request_duration")
     });
     eprintln!(

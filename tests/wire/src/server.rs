@@ -280,7 +280,8 @@ fn read_request(
             "a request line needs a method and a target",
         ));
     };
-    let (method, target) = (method.to_owned(), target.to_owned());
+    let method = method.to_owned();
+    let target = target.to_owned();
     let mut headers = Vec::new();
     loop {
         line.clear();

@@ -135,7 +135,9 @@ fn decode_exemplar(bytes: &[u8]) -> Result<Exemplar, String> {
 
 /// A histogram's other fields as they are, and its timestamp.
 pub(crate) fn without_timestamps(bytes: &[u8]) -> Result<(Vec<u8>, i64), String> {
-    let (mut fields, mut kept, mut timestamp_ms) = (Fields(bytes), Vec::new(), 0);
+    let mut fields = Fields(bytes);
+    let mut kept = Vec::new();
+    let mut timestamp_ms = 0;
     while let (before, Some(field)) = (fields.0, fields.next()) {
         match field? {
             (15, Value::Varint(time)) => timestamp_ms = time.cast_signed(),
@@ -186,7 +188,8 @@ pub(crate) fn decode_histogram(bytes: &[u8]) -> Result<Histogram, String> {
                 histogram.doubles.insert(field, bits);
             }
             (field @ (8 | 11), Value::Bytes(span)) => {
-                let (mut offset, mut length) = (0, 0);
+                let mut offset = 0;
+                let mut length = 0;
                 for part in Fields(span) {
                     match part? {
                         (1, Value::Varint(value)) => offset = unzigzag(value),

@@ -1,14 +1,14 @@
-//! Says what to type instead of a command line that was written for another program, or that lacks
-//! a word.
+//! Suggests what to type instead of a command line that was written for another program, or from
+//! which a word is missing.
 
 use ringscrape_config::{is_agent_file, is_alloy_file, parse_with_references, text};
 use std::ffi::OsString;
 use std::path::Path;
 
-/// How flags that only vmagent has begin.
+/// The prefixes of flags that only vmagent has.
 const VMAGENT_FLAGS: [&str; 4] = ["promscrape.", "remoteWrite.", "httpListenAddr", "envflag."];
 
-/// Flags of Grafana Agent and Alloy, each with the one to give here.
+/// Flags of Grafana Agent and Alloy, each with its ringscrape equivalent.
 const RENAMED_FLAGS: [(&str, &str); 4] = [
     ("server.http.address", "--web.listen-address"),
     ("server.http.listen-addr", "--web.listen-address"),
@@ -18,14 +18,14 @@ const RENAMED_FLAGS: [(&str, &str); 4] = [
 
 /// The program that a file was written for.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Format {
+pub(crate) enum ForeignFormat {
     Alloy,
     Agent,
     Collector,
     Prometheus,
 }
 
-impl Format {
+impl ForeignFormat {
     pub(crate) fn of(path: &Path) -> Option<Self> {
         // Only Alloy is given a folder.
         if path.is_dir() {
@@ -45,7 +45,7 @@ impl Format {
         }
     }
 
-    /// What to do in place of another conversion of the file at `path`.
+    /// Tells the user how to use or convert the file at `path`, which has this format.
     pub(crate) fn advice(self, path: &Path) -> String {
         let path = path.display();
         match self {
@@ -67,7 +67,7 @@ impl Format {
 
 /// Advice on `arguments`, which were refused for the word `unknown`. It quotes no flag's value,
 /// which may be a password.
-pub(crate) fn on_arguments(arguments: &[OsString], unknown: &str) -> Option<String> {
+pub(crate) fn advice_for_arguments(arguments: &[OsString], unknown: &str) -> Option<String> {
     let words: Vec<_> = arguments
         .iter()
         .skip(1)
@@ -97,9 +97,9 @@ pub(crate) fn on_arguments(arguments: &[OsString], unknown: &str) -> Option<Stri
     if unknown.starts_with('-') || !(path.exists() || path.extension().is_some()) {
         return None;
     }
-    match (command, Format::of(path)) {
-        (_, Some(Format::Alloy)) if command == unknown || words.len() == 2 || is_run => {
-            Some(Format::Alloy.advice(path))
+    match (command, ForeignFormat::of(path)) {
+        (_, Some(ForeignFormat::Alloy)) if command == unknown || words.len() == 2 || is_run => {
+            Some(ForeignFormat::Alloy.advice(path))
         }
         ("convert", format) if words.len() == 2 => Some(format?.advice(path)),
         ("check", _) if words.get(1)? == unknown => Some(format!(

@@ -86,12 +86,12 @@ fn ask(address: &str, access: &crate::http::AccessArguments, path: &str) -> Resu
     let url = http.url(path, &[])?;
     match http.send(Method::GET, &url, String::new())? {
         (200, text) => Ok(text.trim().to_owned()),
-        (status, text) => Err(format!("{url} answers {status}: {}", text.trim())),
+        (status, text) => Err(format!("{url} responds with {status}: {}", text.trim())),
     }
 }
 
-/// Says if a valid configuration would deliver no samples.
-fn idleness(config: &Config) -> Option<&'static str> {
+/// Returns a warning if a valid configuration would deliver no samples.
+fn why_idle(config: &Config) -> Option<&'static str> {
     let has_jobs = !config.scrape_configs.is_empty() || config.kubernetes_monitors.is_some();
     match (has_jobs, config.remote_write.is_empty()) {
         _ if config.scraping_service.is_some() => None,
@@ -103,15 +103,16 @@ fn idleness(config: &Config) -> Option<&'static str> {
 
 fn check_configs(
     files: &[impl AsRef<Path>],
-    reading: ConfigFlags,
+    config_flags: ConfigFlags,
     lint: &[Lint],
     is_lint_fatal: bool,
     is_syntax_only: bool,
     is_printed: bool,
 ) -> ExitCode {
-    let (mut is_wrong, mut has_findings) = (false, false);
+    let mut is_wrong = false;
+    let mut has_findings = false;
     for file in files.iter().map(AsRef::as_ref) {
-        let config = match reading.load(file) {
+        let config = match config_flags.load(file) {
             Ok(config) => config,
             Err(error) => {
                 // The alternate format lists every problem.
@@ -122,7 +123,7 @@ fn check_configs(
         };
         let mut notes = [&config.not_done[..], config.notes()].concat();
         has_findings |= config.has_unset_variables();
-        notes.extend(idleness(&config).map(str::to_owned));
+        notes.extend(why_idle(&config).map(str::to_owned));
         for job in config.scrape_configs.iter().filter(|_| !is_syntax_only) {
             for (path, cause) in check_files(job) {
                 notes.push(format!(
@@ -149,7 +150,7 @@ fn check_configs(
         }
         let lints_intervals = lint
             .iter()
-            .any(|one| matches!(one, Lint::All | Lint::TooLongScrapeInterval));
+            .any(|lint| matches!(lint, Lint::All | Lint::TooLongScrapeInterval));
         for job in config.scrape_configs.iter().filter(|_| lints_intervals) {
             if job.scrape_interval_ms >= LOOKBACK_MS {
                 has_findings = true;

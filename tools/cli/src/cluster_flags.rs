@@ -134,21 +134,22 @@ pub(crate) struct ClusterFlags {
     #[arg(long = "cluster.insecure", conflicts_with = "key_file")]
     insecure: bool,
     /// Fraction of state exchanges to drop, from 0 to 1. For tests only.
-    #[arg(long = "cluster.test-drop-exchanges", value_name = "SHARE", hide = true, value_parser = share)]
+    #[arg(long = "cluster.test-drop-exchanges", value_name = "SHARE", hide = true, value_parser = parse_fraction)]
     drop_exchanges: Option<f64>,
 }
 
 /// The options of a cluster. At most one of the two is set.
 #[derive(Debug, Default, PartialEq)]
 pub(crate) struct Clustering {
-    /// With `--cluster.enabled`.
+    /// The options if `--cluster.enabled` is given.
     pub(crate) enabled: Option<ClusterOptions>,
-    /// Without that flag: they apply if the configuration has `lifecycler.ring`.
+    /// The options if that flag is absent. They apply only if the configuration has
+    /// `lifecycler.ring`.
     pub(crate) implied: Option<ClusterOptions>,
 }
 
 impl ClusterFlags {
-    /// `given` names all flags on the command line.
+    /// Converts the flags to options. `given` names all flags on the command line.
     ///
     /// # Errors
     /// A flag was given without the flag that it depends on, such as `--cluster.enabled`.
@@ -224,12 +225,12 @@ fn duration_ms(text: &str) -> Result<u64, String> {
     parse_duration_ms(text).ok_or_else(|| "not a duration such as 2s, 1m30s or 500ms".to_owned())
 }
 
-fn share(text: &str) -> Result<f64, String> {
-    let share = text
+fn parse_fraction(text: &str) -> Result<f64, String> {
+    let parse_fraction = text
         .parse()
         .ok()
-        .filter(|share| (0.0..=1.0).contains(share));
-    share.ok_or_else(|| "not a number from 0 to 1".to_owned())
+        .filter(|parse_fraction| (0.0..=1.0).contains(parse_fraction));
+    parse_fraction.ok_or_else(|| "not a number from 0 to 1".to_owned())
 }
 
 #[cfg(test)]

@@ -71,7 +71,8 @@ pub(crate) fn run(arguments: &ExplainArguments) -> Result<ExitCode, Failure> {
     }
     let mut data = client.get("/api/v1/discovery/targets", &parameters)?;
     let mut monitors = monitors(&client, arguments)?;
-    let may_be_metric = series::is_name(given) && arguments.state.is_none() && monitors.is_empty();
+    let may_be_metric =
+        series::may_be_metric_name(given) && arguments.state.is_none() && monitors.is_empty();
     if may_be_metric && list(&data["targets"]).is_empty() {
         client.check_job(arguments.job.as_deref())?;
         say!("ringscrape: discovery has found no such target; looking for a metric of that name");
@@ -83,11 +84,14 @@ pub(crate) fn run(arguments: &ExplainArguments) -> Result<ExitCode, Failure> {
     let has_more = monitors.len() > arguments.limit as usize || data["hasMore"] == true;
     monitors.truncate(arguments.limit as usize);
     data["monitors"] = monitors.into();
-    let (monitors, targets) = (list(&data["monitors"]), list(&data["targets"]));
+    let monitors = list(&data["monitors"]);
+    let targets = list(&data["targets"]);
     let of_monitors = monitors
         .iter()
-        .map(|one| Text::of(|out| explain_monitor(out, one)));
-    let of_targets = targets.iter().map(|one| Text::of(|out| explain(out, one)));
+        .map(|monitor| Text::of(|out| explain_monitor(out, monitor)));
+    let of_targets = targets
+        .iter()
+        .map(|target| Text::of(|out| explain(out, target)));
     match arguments.output.as_str() {
         "json" => print(&format!("{data:#}\n")),
         _ => print(&Vec::from_iter(of_monitors.chain(of_targets)).join("\n")),
@@ -106,17 +110,17 @@ pub(crate) fn run(arguments: &ExplainArguments) -> Result<ExitCode, Failure> {
     Ok(ExitCode::SUCCESS)
 }
 
-/// The objects of `kubernetes_monitors` whose names have the text and that the job belongs to.
-/// Without either, those that are not accepted.
+/// The objects of `kubernetes_monitors` whose names contain the search text and that define the
+/// given job. If neither is given, the objects that were not accepted.
 fn monitors(client: &Client, arguments: &ExplainArguments) -> Result<Vec<Value>, Failure> {
     if arguments.state.is_some() {
         return Ok(Vec::new());
     }
-    let matches = |one: &&Value| {
-        let name = text(&one["name"]);
+    let matches = |value: &&Value| {
+        let name = text(&value["name"]);
         let has_job = |job: &str| job.split('/').take(3).eq(name.split('/'));
         match (arguments.text.as_deref(), arguments.job.as_deref()) {
-            (None, None) => one["state"] != "accepted",
+            (None, None) => value["state"] != "accepted",
             (part, job) => {
                 part.is_none_or(|part| name.contains(part) || has_job(part))
                     && job.is_none_or(has_job)
@@ -154,10 +158,11 @@ fn scrapes(client: &Client, target: &Value) -> Result<Vec<Value>, Failure> {
         ("scope", "all"),
     ];
     let found = client.get("/api/v1/cluster/targets", &parameters)?;
-    let is_same = |one: &&Value| {
-        one["url"] == url && one["labels"]["instance"] == target["labels"]["instance"]
+    let is_same = |value: &&Value| {
+        value["url"] == url && value["labels"]["instance"] == target["labels"]["instance"]
     };
-    let scrape = |one: &Value| serde_json::json!({"owner": one["owner"], "health": one["health"]});
+    let scrape =
+        |value: &Value| serde_json::json!({"owner": value["owner"], "health": value["health"]});
     Ok(list(&found["targets"])
         .iter()
         .filter(is_same)

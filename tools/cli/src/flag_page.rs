@@ -43,7 +43,10 @@ fn write_command(page: &mut String, parent: &str, command: &Command) {
         )
         .unwrap();
     }
-    for command in command.get_subcommands().filter(|one| !one.is_hide_set()) {
+    for command in command
+        .get_subcommands()
+        .filter(|command| !command.is_hide_set())
+    {
         write_command(page, &name, command);
     }
 }

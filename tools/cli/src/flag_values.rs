@@ -15,13 +15,15 @@ pub(crate) struct RunFlags {
 }
 
 pub(crate) fn of_run(matches: &ArgMatches) -> RunFlags {
-    let (command, mut flags) = (Cli::command(), RunFlags::default());
+    let command = Cli::command();
+    let mut flags = RunFlags::default();
     let run = command.find_subcommand("run");
     let Some((run, matches)) = run.zip(matches.subcommand_matches("run")) else {
         return flags;
     };
     for flag in run.get_arguments() {
-        let (id, name) = (flag.get_id().as_str(), flag.get_long().unwrap_or_default());
+        let id = flag.get_id().as_str();
+        let name = flag.get_long().unwrap_or_default();
         if matches.value_source(id) == Some(ValueSource::CommandLine) {
             flags.given.push(format!("--{name}"));
         }

@@ -9,7 +9,7 @@ use std::collections::VecDeque;
 use std::ffi::OsString;
 
 /// Flags of `prometheus --agent` that have no effect here, and whether each takes a value.
-pub(crate) const NO_EFFECT: &[(&str, bool)] = &[
+pub(crate) const NO_EFFECT_FLAGS: &[(&str, bool)] = &[
     ("agent", false),
     ("auto-gomaxprocs", false),
     ("auto-gomemlimit", false),
@@ -47,11 +47,12 @@ const SWITCHES: [&str; 3] = [
 ];
 /// Flags for which Prometheus takes an empty value as none.
 const MAY_BE_EMPTY: [&str; 3] = ["web.config.file", "web.external-url", "web.route-prefix"];
-/// The flags and features with which Prometheus takes OTLP, which would be lost here.
-const RECEIVERS: [&str; 2] = ["web.enable-otlp-receiver", "otlp-write-receiver"];
+/// The flag and the feature with which Prometheus receives OTLP. ringscrape does not, so those
+/// samples would be lost.
+const OTLP_RECEIVER_FLAGS: [&str; 2] = ["web.enable-otlp-receiver", "otlp-write-receiver"];
 
 /// Prefixes of Prometheus server flags that `run` rejects, each with advice.
-const REFUSED: &[(&str, &str)] = &[
+const REFUSED_PREFIXES: &[(&str, &str)] = &[
     (
         "storage.tsdb.path",
         "ringscrape has no TSDB; use --storage.path for its WAL",
@@ -98,12 +99,12 @@ pub(crate) struct FilteredArguments {
     /// Warnings about flags that have no effect.
     pub(crate) notes: Vec<String>,
     /// Whether there was no subcommand, so that the process stands in for Prometheus.
-    pub(crate) stands_in: bool,
+    pub(crate) emulates_prometheus: bool,
 }
 
 impl FilteredArguments {
     fn has(&self, flag: &str) -> bool {
-        let mut texts = self.arguments.iter().filter_map(|one| one.to_str());
+        let mut texts = self.arguments.iter().filter_map(|text| text.to_str());
         texts.any(|text| text.split('=').next() == Some(flag))
     }
 }
@@ -114,15 +115,20 @@ pub(crate) fn filter(
 ) -> Result<FilteredArguments, String> {
     let mut rest: VecDeque<OsString> = arguments.into_iter().collect();
     let mut filtered = FilteredArguments::default();
-    if rest.get(1).is_some_and(crate::stand_in::is_meant) {
-        filtered.stands_in = true;
+    if rest
+        .get(1)
+        .is_some_and(crate::prometheus_mode::is_prometheus_command_line)
+    {
+        filtered.emulates_prometheus = true;
         rest.insert(1, "run".into());
     }
     if rest.get(1).is_none_or(|command| command != "run") {
         filtered.arguments = rest.into();
         return Ok(filtered);
     }
-    let (mut features, mut is_agent, mut volume) = (Vec::new(), false, None);
+    let mut features = Vec::new();
+    let mut is_agent = false;
+    let mut volume = None;
     while let Some(argument) = rest.pop_front() {
         let Some(flag) = argument.to_str().and_then(|text| text.strip_prefix("--")) else {
             filtered.arguments.push(argument);
@@ -137,19 +143,26 @@ pub(crate) fn filter(
             given.or_else(|| rest.pop_front_if(is_value)?.into_string().ok())
         };
         let switch = name.strip_prefix("no-").unwrap_or(name);
-        let of_server = REFUSED.iter().find(|(start, _)| switch.starts_with(start));
-        let ignored = NO_EFFECT.iter().find(|(ignored, _)| *ignored == switch);
+        let of_server = REFUSED_PREFIXES
+            .iter()
+            .find(|(start, _)| switch.starts_with(start));
+        let ignored = NO_EFFECT_FLAGS
+            .iter()
+            .find(|(ignored, _)| *ignored == switch);
         match (name, of_server) {
-            _ if RECEIVERS.contains(&name) => return Err(not_received(name)),
-            _ if switch != name && (SWITCHES.contains(&switch) || RECEIVERS.contains(&switch)) => {}
-            _ if given == Some("") && MAY_BE_EMPTY.contains(&name) && filtered.stands_in => {}
-            (_, Some((_, reason))) if !filtered.stands_in => {
+            _ if OTLP_RECEIVER_FLAGS.contains(&name) => return Err(otlp_unsupported_message(name)),
+            _ if switch != name
+                && (SWITCHES.contains(&switch) || OTLP_RECEIVER_FLAGS.contains(&switch)) => {}
+            _ if given == Some("")
+                && MAY_BE_EMPTY.contains(&name)
+                && filtered.emulates_prometheus => {}
+            (_, Some((_, reason))) if !filtered.emulates_prometheus => {
                 return Err(format!(
                     "--{name} is a flag of a Prometheus server: {reason}"
                 ));
             }
             ("storage.tsdb.path", _) => volume = value(),
-            ("agent", _) if filtered.stands_in => is_agent = true,
+            ("agent", _) if filtered.emulates_prometheus => is_agent = true,
             ("enable-feature", _) => {
                 features.extend(value().unwrap_or_default().split(',').map(str::to_owned));
             }
@@ -162,30 +175,34 @@ pub(crate) fn filter(
             _ => filtered.arguments.push(argument),
         }
     }
-    features.iter().for_each(|one| enable(one, &mut filtered));
+    features
+        .iter()
+        .for_each(|feature| enable(feature, &mut filtered));
     if !filtered.has("--storage.path") && !filtered.has("--storage.agent.path") {
         let flag = volume.map(|path| format!("--storage.path={path}").into());
         filtered.arguments.extend(flag);
     }
-    if filtered.stands_in {
-        follow_prometheus(&features, is_agent, &mut filtered)?;
+    if filtered.emulates_prometheus {
+        apply_prometheus_features(&features, is_agent, &mut filtered)?;
     }
     Ok(filtered)
 }
 
-fn not_received(flag: &str) -> String {
+fn otlp_unsupported_message(flag: &str) -> String {
     format!("--{flag}: no metrics are received by OTLP: send remote write, and leave it out")
 }
 
 /// Applies the features that `run` ignores, and that decide which series Prometheus sends.
-fn follow_prometheus(
+fn apply_prometheus_features(
     features: &[String],
     is_agent: bool,
     filtered: &mut FilteredArguments,
 ) -> Result<(), String> {
-    let has = |name: &str| features.iter().any(|one| one == name);
-    if let Some(feature) = RECEIVERS.into_iter().find(|name| has(name)) {
-        return Err(not_received(&format!("enable-feature={feature}")));
+    let has = |name: &str| features.iter().any(|feature| feature == name);
+    if let Some(feature) = OTLP_RECEIVER_FLAGS.into_iter().find(|name| has(name)) {
+        return Err(otlp_unsupported_message(&format!(
+            "enable-feature={feature}"
+        )));
     }
     if has("remote-write-receiver") {
         let flag = "--web.enable-remote-write-receiver";
@@ -200,9 +217,11 @@ fn follow_prometheus(
     }
     match (is_agent, has("agent")) {
         (true, _) => {}
-        // Only version 2 becomes an agent by a feature.
+        // Only Prometheus 2 enables agent mode with a feature flag.
         (false, true) => {
-            filtered.features = (filtered.features).as_prometheus_2(!has("no-default-scrape-port"));
+            filtered.features = filtered
+                .features
+                .as_prometheus_2(!has("no-default-scrape-port"));
         }
         (false, false) => filtered.notes.push(
             "without --agent Prometheus would keep samples and answer queries; ringscrape only \
@@ -280,7 +299,11 @@ mod tests {
     fn other_commands_are_left_alone() {
         let line = "ringscrape wal stats --storage.tsdb.path";
         assert_eq!(filtered(line).unwrap().arguments.len(), 4);
-        assert!(!filtered("ringscrape --version").unwrap().stands_in);
+        assert!(
+            !filtered("ringscrape --version")
+                .unwrap()
+                .emulates_prometheus
+        );
     }
 
     #[test]

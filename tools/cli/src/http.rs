@@ -24,7 +24,9 @@ pub(crate) enum Failure {
     /// The input is invalid, or the node refused it.
     #[error("{0}")]
     Refused(String),
-    #[error("no answer from {0}: {1}; set --address to the --web.listen-address of a running node")]
+    #[error(
+        "no response from {0}: {1}; set --address to the --web.listen-address of a running node"
+    )]
     Unreachable(String, String),
 }
 
@@ -164,7 +166,8 @@ impl Http {
         if !json.is_empty() {
             request.add("content-type", "application/json", false)?;
         }
-        (request.method, request.body) = (method, json.into());
+        request.method = method;
+        request.body = json.into();
         let exchange = async {
             let mut response = self
                 .client

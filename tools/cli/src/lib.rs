@@ -27,9 +27,9 @@ mod logfmt;
 mod logging;
 mod options;
 mod panics;
+mod prometheus_mode;
 #[cfg(test)]
 mod released;
-mod stand_in;
 mod text;
 mod top;
 mod trust;
@@ -51,8 +51,8 @@ pub fn main() -> ExitCode {
     ringscrape_engine::internal::register_kinds();
     let filtered = flags::filter(std::env::args_os())
         .unwrap_or_else(|text| usage_error(ErrorKind::UnknownArgument, text));
-    let program = match filtered.stands_in {
-        true => stand_in::with_defaults(Cli::command()),
+    let program = match filtered.emulates_prometheus {
+        true => prometheus_mode::with_defaults(Cli::command()),
         false => Cli::command(),
     };
     let matches = parse(program, &filtered.arguments);
@@ -63,27 +63,26 @@ pub fn main() -> ExitCode {
     }
     match cli.command {
         Command::Run(arguments) => {
-            panics::end_the_process();
+            panics::exit_on_panic();
             logging::start(
                 arguments.log_level,
                 arguments.log_format,
-                filtered.stands_in,
+                filtered.emulates_prometheus,
             );
             for note in filtered.notes.iter().map(String::as_str).chain(warning) {
                 tracing::warn!("{note}");
             }
-            if filtered.stands_in {
-                stand_in::take_place();
+            if filtered.emulates_prometheus {
+                prometheus_mode::adopt_name_and_directory();
             }
             if let Some(bytes) = arguments.memory_limit_bytes {
                 ringscrape_engine::internal::set_memory_limit(bytes);
             }
             let flags = flag_values::of_run(&matches);
-            let tuning = arguments.tuning(&filtered);
             let options = arguments
                 .into_options(&filtered, flags.values, flags.given)
                 .unwrap_or_else(|text| usage_error(ErrorKind::ArgumentConflict, text));
-            ringscrape_engine::internal::run_tuned(options, &tuning)
+            ringscrape_engine::internal::run_engine(options)
                 .map_or_else(fail_to_run, |()| ExitCode::SUCCESS)
         }
         Command::Check { what } => check::check(&what),
@@ -109,7 +108,7 @@ fn parse(program: clap::Command, arguments: &[OsString]) -> ArgMatches {
             ErrorKind::InvalidSubcommand => error.get(ContextKind::InvalidSubcommand),
             _ => None,
         };
-        match unknown.and_then(|word| advice::on_arguments(arguments, &word.to_string())) {
+        match unknown.and_then(|word| advice::advice_for_arguments(arguments, &word.to_string())) {
             Some(advice) => usage_error(error.kind(), advice),
             None => error.exit(),
         }

@@ -13,20 +13,20 @@ use tracing_subscriber::prelude::*;
 struct LossyStderr {
     /// Whether to escape the control characters that a format leaves, as JSON does with U+009B.
     /// The human format cannot be escaped here, because it has colours.
-    escapes: bool,
+    escapes_controls: bool,
     /// Whether to give JSON the keys of Prometheus, which the formatter has no setting for.
-    renames: bool,
+    uses_prometheus_keys: bool,
 }
 
 impl Write for LossyStderr {
     fn write(&mut self, line: &[u8]) -> io::Result<usize> {
         let mut text = String::from_utf8_lossy(line);
-        if self.renames {
+        if self.uses_prometheus_keys {
             // Quotes within values are escaped, so only keys can match.
             let timed = text.replacen(r#"{"timestamp":"#, r#"{"time":"#, 1);
             text = timed.replacen(r#","message":"#, r#","msg":"#, 1).into();
         }
-        let _ = match self.escapes {
+        let _ = match self.escapes_controls {
             true => io::stderr().write_all(shown::lines(&text).as_bytes()),
             false => io::stderr().write_all(line),
         };
@@ -50,8 +50,8 @@ impl FormatFields<'_> for EscapedFields {
     }
 }
 
-/// Installs the process's logger. One that `stands_in` for Prometheus keeps its keys.
-pub(crate) fn start(level: LogLevel, format: LogFormat, stands_in: bool) {
+/// Installs the process's logger. With `emulates_prometheus`, JSON output has Prometheus' keys.
+pub(crate) fn start(level: LogLevel, format: LogFormat, emulates_prometheus: bool) {
     let level = match level {
         LogLevel::Debug => LevelFilter::DEBUG,
         LogLevel::Info => LevelFilter::INFO,
@@ -70,11 +70,14 @@ pub(crate) fn start(level: LogLevel, format: LogFormat, stands_in: bool) {
         ("h2", LevelFilter::INFO),
     ]);
     let escapes = !matches!(format, LogFormat::Human);
-    let renames = stands_in && matches!(format, LogFormat::Json);
+    let renames = emulates_prometheus && matches!(format, LogFormat::Json);
     let lines = tracing_subscriber::fmt::layer()
         .log_internal_errors(false)
         .with_target(false)
-        .with_writer(move || LossyStderr { escapes, renames });
+        .with_writer(move || LossyStderr {
+            escapes_controls: escapes,
+            uses_prometheus_keys: renames,
+        });
     let lines = match format {
         LogFormat::Human => lines
             .fmt_fields(EscapedFields)

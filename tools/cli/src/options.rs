@@ -13,7 +13,7 @@ use crate::http::AccessArguments;
 use crate::trust::TrustFlags;
 use crate::wal::WalArguments;
 use clap::{Args, Parser, Subcommand, ValueEnum};
-use ringscrape_engine::internal::{Options, Tuning, own_folder};
+use ringscrape_engine::internal::{EngineOptions, own_folder};
 use ringscrape_engine::{Io, Mount, SyncPolicy};
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -114,7 +114,7 @@ pub(crate) enum CheckCommand {
     /// Run service discovery once and print the targets as JSON.
     ///
     /// Each target is shown with its labels before and after relabelling, or with the rule that
-    /// drops it. Exits with 1 if a source fails or does not answer.
+    /// drops it. Exits with 1 if a source fails or does not respond.
     ServiceDiscovery {
         /// Configuration file to read.
         file: PathBuf,
@@ -451,18 +451,6 @@ pub(crate) struct RunArguments {
 }
 
 impl RunArguments {
-    pub(crate) fn tuning(&self, filtered: &FilteredArguments) -> Tuning {
-        let go_threads = crate::stand_in::threads_max().filter(|_| filtered.stands_in);
-        let mut tuning = Tuning::default();
-        tuning.shards_max = self.shards_max.or(go_threads).map(usize::from);
-        tuning.skips_crash_wait = self.cluster.skips_crash_wait;
-        tuning.takes_pushes = self.takes_pushes;
-        tuning
-            .push_tenant_header
-            .clone_from(&self.push_tenant_header);
-        tuning
-    }
-
     /// # Errors
     /// `--web.external-url` is not a valid URL, or the flags conflict with each other.
     pub(crate) fn into_options(
@@ -470,43 +458,53 @@ impl RunArguments {
         filtered: &FilteredArguments,
         flags: BTreeMap<String, String>,
         given_flags: Vec<String>,
-    ) -> Result<Options, String> {
+    ) -> Result<EngineOptions, String> {
         let mount = Mount::new(self.external_url.as_deref(), self.route_prefix.as_deref())?;
         let forget_after_ms = self.cluster.forget_after_ms;
+        let skips_crash_wait = self.cluster.skips_crash_wait;
         let has_ring = || self.reading.has_ring(&self.config_file);
         let Clustering { enabled, implied } = self.cluster.into_options(given_flags, has_ring)?;
-        Ok(Options {
-            config_file: self.config_file,
-            storage_path: own_folder(&self.storage_path, filtered.stands_in),
-            retention_bytes_max: self.retention_bytes,
-            retention_age_ms_max: self
-                .retention_ms
-                .unwrap_or_else(|| self.retention_hours.saturating_mul(3_600_000)),
-            sync: self.sync,
-            listen_addresses: self.listen_addresses,
-            web_config_file: self.web_config_file,
-            monitoring_address: self.monitoring_address,
-            lifecycle: self.enable_lifecycle,
-            reloads: self.enable_reload,
-            // Who gave Prometheus that flag did not mean to show responses.
-            shows_bodies: self.enable_bodies || (self.enable_lifecycle && !filtered.stands_in),
-            forgets_nodes: self.enable_forget || self.enable_lifecycle,
-            reads_configs: self.enable_read_api,
-            config_tokens_file: self.config_tokens_file,
-            flush_deadline_ms: self.flush_deadline_ms.unwrap_or(10_000),
-            shards: self.shards.map(usize::from),
-            cluster: enabled,
-            implied_cluster: implied,
-            mount,
-            io: self.io.io(),
-            strict: self.strict,
-            forget_after_ms,
-            features: filtered.features.expanding_env(self.reading.expands_env),
-            flags,
-            stops_early: self.flush_deadline_ms.is_none(),
-            reload_interval_ms: self
-                .auto_reload
-                .then_some(self.auto_reload_interval_ms.max(RELOAD_INTERVAL_MS_MIN)),
-        })
+        let storage_path = own_folder(&self.storage_path, filtered.emulates_prometheus);
+        let mut options = EngineOptions::new(
+            self.config_file,
+            storage_path,
+            self.sync,
+            self.listen_addresses,
+        );
+        options.retention_bytes_max = self.retention_bytes;
+        options.retention_age_ms_max = self
+            .retention_ms
+            .unwrap_or_else(|| self.retention_hours.saturating_mul(3_600_000));
+        options.web_config_file = self.web_config_file;
+        options.monitoring_address = self.monitoring_address;
+        options.lifecycle = self.enable_lifecycle;
+        options.reloads = self.enable_reload;
+        // In Prometheus, `--web.enable-lifecycle` does not reveal the responses of targets.
+        options.shows_bodies =
+            self.enable_bodies || (self.enable_lifecycle && !filtered.emulates_prometheus);
+        options.forgets_nodes = self.enable_forget || self.enable_lifecycle;
+        options.reads_configs = self.enable_read_api;
+        options.config_tokens_file = self.config_tokens_file;
+        options.flush_deadline_ms = self.flush_deadline_ms.unwrap_or(10_000);
+        options.shards = self.shards.map(usize::from);
+        options.cluster = enabled;
+        options.implied_cluster = implied;
+        options.mount = mount;
+        options.io = self.io.io();
+        options.strict = self.strict;
+        options.forget_after_ms = forget_after_ms;
+        options.features = filtered.features.expanding_env(self.reading.expands_env);
+        options.flags = flags;
+        options.stops_early = self.flush_deadline_ms.is_none();
+        options.reload_interval_ms = self
+            .auto_reload
+            .then_some(self.auto_reload_interval_ms.max(RELOAD_INTERVAL_MS_MIN));
+        let go_threads =
+            crate::prometheus_mode::threads_max().filter(|_| filtered.emulates_prometheus);
+        options.shards_max = self.shards_max.or(go_threads).map(usize::from);
+        options.skips_crash_wait = skips_crash_wait;
+        options.takes_pushes = self.takes_pushes;
+        options.push_tenant_header = self.push_tenant_header;
+        Ok(options)
     }
 }

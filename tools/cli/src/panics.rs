@@ -1,12 +1,13 @@
-//! Makes a panic print its backtrace, since it may never repeat, and end the running scraper.
+//! Makes a panic print its backtrace, since it may not be reproducible, and end the running
+//! process.
 
 use std::backtrace::Backtrace;
 use std::time::Duration;
 
 /// The exit code of a Rust program whose main thread panics.
 const EXIT_PANIC: i32 = 101;
-/// If a shard has panicked, the others get this long to close their logs.
-const GRACE: Duration = Duration::from_secs(5);
+/// If a shard has panicked, the other shards get this long to close their WALs.
+const GRACE_PERIOD: Duration = Duration::from_secs(5);
 
 /// Adds a backtrace to the usual panic message, unless the user has set `RUST_BACKTRACE`.
 pub(crate) fn print_backtraces() {
@@ -15,20 +16,21 @@ pub(crate) fn print_backtraces() {
     }
     std::panic::set_hook(Box::new(|panic| {
         let thread = std::thread::current();
-        let (name, backtrace) = (thread.name().unwrap_or("?"), Backtrace::force_capture());
+        let name = thread.name().unwrap_or("?");
+        let backtrace = Backtrace::force_capture();
         let text = format!("thread '{name}' {panic}\nstack backtrace:\n{backtrace}");
         crate::terminal::say_lines(text.trim_end());
     }));
 }
 
-/// Lets any panic outside a web request end the process, which would else go on without a task.
-/// Aborting would do that too, but interrupted requests need to unwind.
-pub(crate) fn end_the_process() {
+/// Makes any panic outside a web request end the process, which would otherwise go on without the
+/// panicked task. `panic = "abort"` would do that too, but interrupted requests need to unwind.
+pub(crate) fn exit_on_panic() {
     let print = std::panic::take_hook();
     std::panic::set_hook(Box::new(move |panic| {
         print(panic);
         let end = || {
-            std::thread::sleep(GRACE);
+            std::thread::sleep(GRACE_PERIOD);
             std::process::exit(EXIT_PANIC)
         };
         if !ringscrape_runtime::task::is_in_request()
@@ -71,7 +73,7 @@ mod tests {
     }
 
     fn panic_in(place: &str) {
-        super::end_the_process();
+        super::exit_on_panic();
         let thread = Background::start("test").unwrap();
         let _there = thread.enter();
         task::spawn(task::as_request(async {
@@ -82,9 +84,9 @@ mod tests {
             "task" => drop(task::spawn(async { the_function_that_fails() })),
             "blocking" => drop(task::blocking(the_function_that_fails)),
             "thread" => drop(std::thread::spawn(the_function_that_fails)),
-            _ => return std::thread::sleep(super::GRACE * 6 / 5),
+            _ => return std::thread::sleep(super::GRACE_PERIOD * 6 / 5),
         }
-        std::thread::sleep(super::GRACE * 30);
+        std::thread::sleep(super::GRACE_PERIOD * 30);
     }
 
     #[test]

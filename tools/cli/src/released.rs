@@ -2,7 +2,7 @@
 
 use crate::options::Cli;
 use clap::{Command, CommandFactory};
-use ringscrape_engine::{discovery, metrics};
+use ringscrape_engine::discovery;
 use std::collections::BTreeSet;
 
 /// Compares `names` with the file `list` in `tests/released`. Fails if a name in the file no longer
@@ -55,11 +55,11 @@ fn add_spellings(path: &str, command: &Command, names: &mut Vec<String>) {
     }
 }
 
-/// Reads the tables of the service discovery reference page whose first column is named `title`.
-/// For each row, returns the section heading and the row's first cell.
-fn discovery_rows(title: &str) -> Vec<(String, String)> {
+/// Returns the section and the name of each key on the reference page of service discovery.
+fn discovery_keys() -> Vec<(String, String)> {
     discovery::register_kinds();
-    let (mut heading, mut column, mut rows) = ("", "", Vec::new());
+    let mut heading = "";
+    let mut rows = Vec::new();
     let page = discovery::reference();
     for line in page.lines() {
         let first_cell = line
@@ -67,8 +67,7 @@ fn discovery_rows(title: &str) -> Vec<(String, String)> {
             .and_then(|row| row.split(' ').next());
         match (line.strip_prefix("## "), first_cell) {
             (Some(text), _) => heading = text.trim_matches('`'),
-            (_, Some(cell @ ("Key" | "Metric"))) => column = cell,
-            (_, Some(cell)) if column == title && cell.starts_with('`') => {
+            (_, Some(cell)) if cell.starts_with('`') => {
                 rows.push((heading.to_owned(), cell.trim_matches('`').to_owned()));
             }
             _ => {}
@@ -81,7 +80,7 @@ fn discovery_rows(title: &str) -> Vec<(String, String)> {
 fn released_flags_exist() {
     let mut names = Vec::new();
     add_spellings("ringscrape", &Cli::command(), &mut names);
-    let ignored = crate::flags::NO_EFFECT.iter();
+    let ignored = crate::flags::NO_EFFECT_FLAGS.iter();
     names.extend(ignored.map(|(name, _)| format!("ringscrape run --{name}")));
     compare("flags.txt", names);
 }
@@ -89,16 +88,18 @@ fn released_flags_exist() {
 #[test]
 fn released_keys_exist() {
     let own = ringscrape_config::key_paths().map(|(path, key)| format!("{path}: {key}"));
-    let kinds = discovery_rows("Key").into_iter();
+    let kinds = discovery_keys().into_iter();
     let kinds = kinds.map(|(path, key)| format!("{path}: {key}"));
     compare("keys.txt", own.chain(kinds));
 }
 
 #[test]
 fn released_metrics_exist() {
-    let mut names = Vec::from_iter(discovery_rows("Metric").into_iter().map(|(_, name)| name));
-    for metric in metrics::table::ALL {
-        let (name, labels) = (metric.name, metric.labels.iter());
+    discovery::register_kinds();
+    let mut names = Vec::new();
+    for metric in ringscrape_engine::internal::registry() {
+        let name = metric.name;
+        let labels = metric.labels.iter();
         names.push(format!("{name} {}", metric.kind.as_str()));
         names.extend(labels.map(|label| format!("{name}{{{label}}}")));
     }

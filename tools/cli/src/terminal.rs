@@ -11,12 +11,14 @@ macro_rules! say {
     };
 }
 
-/// Writes to standard error a text whose own line feeds are escaped already, as in a `ConfigError`.
+/// Writes several lines to standard error. Line feeds within values must already be escaped, as in
+/// a `ConfigError`.
 pub(crate) fn say_lines(text: &str) {
     let _ = io::stderr().write_all(format!("{}\n", shown::lines(text)).as_bytes());
 }
 
-/// Writes a `Text`, JSON or YAML to standard output. The escapes leave the last two valid.
+/// Writes a `Text`, JSON or YAML to standard output. Escaping control characters leaves JSON and
+/// YAML valid.
 pub(crate) fn write(text: &str) -> io::Result<()> {
     io::stdout().write_all(shown::lines(text).as_bytes())
 }
@@ -26,7 +28,8 @@ pub(crate) fn print(text: &str) {
     let _ = write(text);
 }
 
-/// Like [`print()`], for a text with colours. The caller has escaped what stands between them.
+/// Like [`print()`], for a text with colour codes. The caller must have escaped the text between
+/// the codes.
 pub(crate) fn print_coloured(text: &str) {
     let _ = io::stdout().write_all(text.as_bytes());
 }

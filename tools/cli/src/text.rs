@@ -60,13 +60,13 @@ pub(crate) fn or_dash(value: Option<impl ToString>) -> String {
 pub(crate) fn ago(ms: i64, now_ms: i64) -> String {
     let age_ms = now_ms.saturating_sub(ms);
     match age_ms < 0 {
-        true => format!("in {}", span(age_ms.unsigned_abs())),
-        false => format!("{} ago", span(age_ms.unsigned_abs())),
+        true => format!("in {}", format_duration(age_ms.unsigned_abs())),
+        false => format!("{} ago", format_duration(age_ms.unsigned_abs())),
     }
 }
 
 /// Formats a duration using its two largest units, such as hours and minutes.
-pub(crate) fn span(ms: u64) -> String {
+pub(crate) fn format_duration(ms: u64) -> String {
     let s = ms / 1_000;
     match s {
         0 => format!("{ms}ms"),

@@ -98,13 +98,14 @@ pub(crate) fn run(arguments: &TopArguments) -> Result<ExitCode, Failure> {
     }
     for missing in list(&data["missing"]) {
         let [node, reason] = ["node", "reason"].map(|key| cell(&missing[key]));
-        say!("ringscrape: node {node} is missing from these figures: {reason}");
+        say!("ringscrape: node {node} is missing from these counts: {reason}");
     }
     Ok(ExitCode::from(u8::from(!list(&data["missing"]).is_empty())))
 }
 
 fn render(out: &mut Text, data: &Value, with_rules: bool) {
-    let (by, rows) = (cell(&data["by"]), list(&data["rows"]));
+    let by = cell(&data["by"]);
+    let rows = list(&data["rows"]);
     let name = if by == "change" { "metric" } else { &by }.to_uppercase();
     let columns = [
         (name.as_str(), "/name"),
@@ -128,9 +129,11 @@ fn render(out: &mut Text, data: &Value, with_rules: bool) {
         true => {}
     }
     if let Some((series, targets)) = data["series"].as_u64().zip(data["targets"].as_u64()) {
-        let (all, stage) = (cell(&data["rowsInAll"]), cell(&data["stage"]));
+        let all = cell(&data["rowsInAll"]);
+        let stage = cell(&data["stage"]);
         let nodes = count(list(&data["nodes"]).len() as u64, "node");
-        let (shown, targets) = (rows.len(), count(targets, "target"));
+        let shown = rows.len();
+        let targets = count(targets, "target");
         writeln!(
             out,
             "{shown} of {all} rows; {series} series {stage} the rules, of {targets} on {nodes}"

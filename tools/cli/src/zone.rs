@@ -4,11 +4,11 @@ use ringscrape_config::Config;
 use ringscrape_discovery::find_all_once;
 use std::time::Duration;
 
-/// Scraping waits for the answer.
+/// The timeout of the request to Kubernetes. It is short, because scraping starts only afterwards.
 const TIMEOUT: Duration = Duration::from_secs(10);
 
 #[derive(Debug, thiserror::Error)]
-enum Unknown {
+enum ZoneError {
     #[error(transparent)]
     Config(#[from] ringscrape_config::ConfigError),
     #[error(transparent)]
@@ -21,11 +21,11 @@ enum Unknown {
 
 /// The value of `label`. A node without a zone still scrapes, so a failure is only a warning.
 pub(crate) fn of_own_node(label: &str) -> Option<String> {
-    let warn = |error: &Unknown| tracing::warn!(label, %error, "this node runs without a zone");
+    let warn = |error: &ZoneError| tracing::warn!(label, %error, "this node runs without a zone");
     read(label).inspect_err(warn).ok()
 }
 
-fn read(label: &str) -> Result<String, Unknown> {
+fn read(label: &str) -> Result<String, ZoneError> {
     let label = label.replace(|c: char| !c.is_ascii_alphanumeric(), "_");
     let text = serde_json::json!({"scrape_configs": [{
         "job_name": "zone",
@@ -40,8 +40,8 @@ fn read(label: &str) -> Result<String, Unknown> {
     })?;
     let (found, _) = find_all_once(&config.scrape_configs, TIMEOUT)?;
     let node = found.iter().find_map(|job| job.targets.first());
-    match node.ok_or(Unknown::NoNode)?.labels.get("zone") {
-        "" => Err(Unknown::NoLabel),
+    match node.ok_or(ZoneError::NoNode)?.labels.get("zone") {
+        "" => Err(ZoneError::NoLabel),
         zone => Ok(zone.to_owned()),
     }
 }

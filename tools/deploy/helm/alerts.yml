@@ -350,6 +350,6 @@ groups:
     for: 5m
     labels: {severity: warning}
     annotations:
-      summary: "The store of configurations does not answer."
+      summary: "The store of configurations does not respond."
       description: "Scraping goes on, and changes are refused. /configs shows the error."
       runbook_url: http://127.0.0.1:9095/runbooks#the-store-is-down

@@ -117,7 +117,8 @@ mod tests {
             let id = output.strip_suffix(&format!("\n\nkilled after {} s\n", limit.as_secs()));
             id.map(str::to_owned)
         });
-        let (id, began) = (started.unwrap(), Instant::now());
+        let id = started.unwrap();
+        let began = Instant::now();
         assert!(id.parse::<u32>().is_ok(), "{id}");
         while is_running(&id) {
             assert!(began.elapsed() < MINUTE, "{id} still runs");

@@ -66,7 +66,8 @@ pub(crate) fn run(root: &Path, report: &mut Report) {
 pub(crate) fn train_and_build(root: &Path, mut recipe: Recipe) -> Result<PathBuf, String> {
     let merger = profile_merger()?;
     let folder = run::target_dir(root).join("guided");
-    let (raw, merged) = (folder.join("raw"), folder.join("merged.profdata"));
+    let raw = folder.join("raw");
+    let merged = folder.join("merged.profdata");
     let _ = fs::remove_dir_all(&folder);
     fs::create_dir_all(&folder).map_err(|error| about(&folder, &error))?;
 

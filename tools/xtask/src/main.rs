@@ -48,7 +48,7 @@ Commands:
   public-items     compare the crates' public items with the last release, with cargo-semver-checks,
                    and compile the command line of each release against them
   fuzz [SECONDS]   run each fuzz target (default: 20 seconds each)
-  cost             write the README's cost section and chart from the newest bench/records
+  cost             write the README's headline, and the tables and chart of bench/records
   instructions [--update]
                    compare the hot paths' instructions per sample with
                    bench/micro/instructions.toml, or update that file; needs valgrind

@@ -62,7 +62,8 @@ fn compare(root: &Path, folder: &Path) -> Result<Vec<String>, String> {
     let released = released_json(root, commit, folder)?;
     let current = document(root, folder)?;
     let files = std::fs::read_dir(&released).map_err(|error| error.to_string())?;
-    let (mut complaints, mut compared) = (Vec::new(), 0);
+    let mut complaints = Vec::new();
+    let mut compared = 0;
     for file in files.flatten() {
         let name = file.file_name().to_string_lossy().into_owned();
         let package = name.strip_suffix(".json").unwrap_or_default();
@@ -70,7 +71,8 @@ fn compare(root: &Path, folder: &Path) -> Result<Vec<String>, String> {
             continue;
         }
         compared += 1;
-        let (old, new) = (file.path(), current.join(&name));
+        let old = file.path();
+        let new = current.join(&name);
         let (broken, added) = std::thread::scope(|scope| {
             let added = scope.spawn(|| findings(&tool, &new, &old));
             let broken = findings(&tool, &old, &new);
@@ -79,7 +81,10 @@ fn compare(root: &Path, folder: &Path) -> Result<Vec<String>, String> {
         for Finding { lint, item } in broken? {
             complaints.push(format!("{package} breaks {commit}: {lint}: {item}"));
         }
-        for finding in added?.iter().filter(|one| one.lint.ends_with("_missing")) {
+        for finding in added?
+            .iter()
+            .filter(|finding| finding.lint.ends_with("_missing"))
+        {
             if !finding.misses_one_of(&ADDED) {
                 complaints.push(format!(
                     "{package} has a new public item: make it private or internal, or list \
@@ -183,7 +188,10 @@ mod tests {
             "ringscrape_cluster::TargetKey",
             "ringscrape_exposition::protobuf::put_varint",
         ];
-        let excused: Vec<bool> = found.iter().map(|one| one.misses_one_of(&listed)).collect();
+        let excused: Vec<bool> = found
+            .iter()
+            .map(|finding| finding.misses_one_of(&listed))
+            .collect();
         assert_eq!(excused, [true, false, false]);
         assert_eq!(found[2].lint, "struct_marked_non_exhaustive");
     }

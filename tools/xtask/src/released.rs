@@ -12,7 +12,8 @@ pub(crate) fn commits() -> std::str::Lines<'static> {
 
 /// Extracts a release's source into a subfolder of `folder`, and returns that.
 pub(crate) fn source(root: &Path, commit: &str, folder: &Path) -> Result<PathBuf, String> {
-    let (source, archive) = (folder.join("source"), folder.join("source.tar"));
+    let source = folder.join("source");
+    let archive = folder.join("source.tar");
     let _ = std::fs::remove_dir_all(&source);
     std::fs::create_dir_all(&source).map_err(|error| error.to_string())?;
     let mut git = Command::new("git");

@@ -74,7 +74,8 @@ impl Report {
 
     /// Records a step or test that lacks a program.
     pub(crate) fn skip(&mut self, name: &str, reason: &str) {
-        let (name, reason) = (name.to_owned(), reason.to_owned());
+        let name = name.to_owned();
+        let reason = reason.to_owned();
         self.skipped.push(Skip {
             name,
             reason,
@@ -145,7 +146,9 @@ impl Report {
     }
 
     fn last_line(&self) -> String {
-        let (passed, failed, skipped) = (self.passed, self.failed(), self.skipped.len());
+        let passed = self.passed;
+        let failed = self.failed();
+        let skipped = self.skipped.len();
         format!("{passed} passed, {failed} failed, {skipped} skipped")
     }
 }
@@ -162,7 +165,7 @@ fn print_longest(title: &str, took: &[(String, Duration)]) {
 
 /// Returns the slowest entries, slowest first. Entries under 50 ms are omitted.
 fn longest(took: &[(String, Duration)]) -> Vec<&(String, Duration)> {
-    let is_worth_a_line = |one: &&(String, Duration)| one.1 >= Duration::from_millis(50);
+    let is_worth_a_line = |(_, took): &&(String, Duration)| *took >= Duration::from_millis(50);
     let mut all: Vec<_> = took.iter().filter(is_worth_a_line).collect();
     all.sort_by_key(|(_, time)| std::cmp::Reverse(*time));
     all.truncate(SLOWEST);
@@ -213,7 +216,7 @@ mod tests {
     fn the_longest_comes_first() {
         let took = [("a", 60), ("b", 0), ("c", 70)];
         let took = took.map(|(name, ms)| (name.to_owned(), Duration::from_millis(ms)));
-        let names: Vec<&str> = longest(&took).iter().map(|one| one.0.as_str()).collect();
+        let names: Vec<&str> = longest(&took).iter().map(|step| step.0.as_str()).collect();
         assert_eq!(names, ["c", "a"]);
     }
 }

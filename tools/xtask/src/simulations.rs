@@ -53,7 +53,7 @@ pub(crate) fn first_seed(root: &Path) -> Result<u32, String> {
     )?;
     let seed = commit
         .get(..7)
-        .and_then(|it| u32::from_str_radix(it, 16).ok());
+        .and_then(|hex| u32::from_str_radix(hex, 16).ok());
     seed.ok_or_else(|| format!("{commit:?} is not a commit"))
 }
 

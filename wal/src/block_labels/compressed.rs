@@ -1,7 +1,7 @@
 //! Compresses and decompresses the labels of a `Block` (a group of series) with zstd.
 
 use super::plain::{BlockEntry, BlockLabels, Hole};
-use crate::contexts;
+use crate::zstd_contexts;
 
 /// The compressed labels of a `Block` of series. The uncompressed data is the label bytes, followed
 /// by pairs of 32-bit numbers. Each series has one pair (length, number of `Hole`s), then one pair
@@ -28,7 +28,7 @@ impl Compressed {
                 push(hole.offset - range.start as u32, hole.target_label.into());
             }
         }
-        let bytes = contexts::compress(&plain).ok()?;
+        let bytes = zstd_contexts::compress(&plain).ok()?;
         Some(Self {
             // Copy the bytes into an allocation of the exact size. Shrinking the large buffer in
             // place would fragment the heap.
@@ -39,10 +39,11 @@ impl Compressed {
     }
 
     pub(super) fn decompress(&self, count: u32) -> Option<BlockLabels> {
-        let (label_bytes, count) = (self.label_bytes as usize, count as usize);
+        let label_bytes = self.label_bytes as usize;
+        let count = count as usize;
         let len = label_bytes + 8 * (count + self.holes as usize);
         let mut bytes = Vec::with_capacity(len);
-        contexts::decompress(&self.bytes, &mut bytes).ok()?;
+        zstd_contexts::decompress(&self.bytes, &mut bytes).ok()?;
         let words = bytes[label_bytes..].as_chunks().0.iter();
         let words = words.map(|word| u64::from_le_bytes(*word));
         let mut pairs = words.map(|word| (word as u32, (word >> 32) as u32));

@@ -28,8 +28,8 @@ const COMPRESS_BYTES_MIN: usize = 2 << 10;
 const DECOMPRESSIONS_MAX: u8 = 3;
 /// The size of each thread's cache of recently decompressed labels, in bytes.
 const RECENT_BYTES_MAX: usize = 512 << 10;
-/// Labels become a table once they were decompressed before this many calls of `compress`. Each
-/// such time is forgotten after `CALLS_PER_READ` calls.
+/// Labels are converted to a `LabelTable` once they have been decompressed in this many periods
+/// between calls of `compress`. Each such period is forgotten after `CALLS_PER_READ` calls.
 const READS_MAX: u8 = 6;
 const CALLS_PER_READ: u8 = 30;
 
@@ -43,12 +43,13 @@ thread_local! {
 pub struct StoredLabels {
     id: u64,
     count: u32,
-    /// Whether the labels are made of others. `Forms` can tell too, but is seldom in the CPU's
-    /// cache.
-    is_changed: bool,
-    forms: Arc<Forms>,
+    /// Whether the labels are computed from other labels by a `LabelTransform`. This duplicates
+    /// information in `Representations`, which is seldom in the CPU's cache.
+    is_transformed: bool,
+    representations: Arc<Representations>,
     pinned: OnceLock<Arc<BlockLabels>>,
-    /// Part of the `Block`, which cannot have another field because callers build it.
+    /// The block's shared metric families. They are stored here because callers construct `Block`
+    /// directly, so it cannot get another field.
     pub(crate) shared_families: Box<[Arc<Family>]>,
 }
 
@@ -62,41 +63,43 @@ pub enum Prefer {
     Size,
 }
 
-/// Makes labels of other labels. It must be pure, and keep the number of series.
-type Change = Box<dyn Fn(&BlockLabels) -> BlockLabels + Send + Sync + RefUnwindSafe + UnwindSafe>;
+/// Computes new labels from existing ones. It must be pure, and keep the number of series.
+type LabelTransform =
+    Box<dyn Fn(&BlockLabels) -> BlockLabels + Send + Sync + RefUnwindSafe + UnwindSafe>;
 
-/// The forms in which labels are present, at least one.
+/// The representations in which the labels are currently stored. There is always at least one.
 #[derive(Debug)]
-struct Forms {
+struct Representations {
     table: OnceLock<LabelTable>,
     state: Mutex<State>,
 }
 
 #[derive(Debug)]
 struct State {
-    plain: Plain,
+    plain: PlainLabels,
     /// Dropped once there is a table.
-    cold: Option<Cold>,
-    /// The recent reads of `cold`, times `CALLS_PER_READ`.
-    reads: u8,
+    compact: Option<CompactLabels>,
+    /// How often the compact form was read recently. Each `compress` adds `CALLS_PER_READ` if the
+    /// labels were decompressed since the previous call, and otherwise subtracts 1.
+    read_score: u8,
     has_tried_table: bool,
-    /// The series without any label, once they have been asked for.
-    empty: Option<Box<[u32]>>,
+    /// The indices of the series that have no label. Computed on first use.
+    unlabelled_series: Option<Box<[u32]>>,
 }
 
-/// The smallest forms, which can only be read as a whole.
-enum Cold {
+/// The most compact representations, which can only be decoded as a whole.
+enum CompactLabels {
     Bytes(Compressed),
-    Changed(Arc<Forms>, Change),
+    Changed(Arc<Representations>, LabelTransform),
 }
 
-impl fmt::Debug for Cold {
+impl fmt::Debug for CompactLabels {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Cold").finish_non_exhaustive()
     }
 }
 
-impl Forms {
+impl Representations {
     fn lock(&self) -> MutexGuard<'_, State> {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
@@ -107,16 +110,16 @@ impl Forms {
             && (is_small(labels) || 3 * table.memory_bytes() < 2 * labels.memory_bytes())
         {
             self.table.get_or_init(|| table);
-            state.cold = None;
+            state.compact = None;
         }
     }
 
-    /// The plain labels of `count` series, which this does not keep.
+    /// Returns the uncompressed labels of the `count` series, without caching them.
     fn read(&self, state: &State, count: u32) -> Arc<BlockLabels> {
         state.plain.get().unwrap_or_else(|| {
-            let labels = match &state.cold {
-                Some(Cold::Bytes(compressed)) => compressed.decompress(count),
-                Some(Cold::Changed(source, change)) => {
+            let labels = match &state.compact {
+                Some(CompactLabels::Bytes(compressed)) => compressed.decompress(count),
+                Some(CompactLabels::Changed(source, change)) => {
                     Some(change(&source.read(&source.lock(), count)))
                 }
                 None => self.table.get().map(LabelTable::expand),
@@ -127,14 +130,14 @@ impl Forms {
 }
 
 #[derive(Debug)]
-enum Plain {
+enum PlainLabels {
     Kept(Arc<BlockLabels>),
     /// The uncompressed labels stay in memory only while a reader holds them. The `u8` counts how
     /// often they were decompressed.
     Released(Weak<BlockLabels>, u8),
 }
 
-impl Plain {
+impl PlainLabels {
     fn get(&self) -> Option<Arc<BlockLabels>> {
         match self {
             Self::Kept(labels) => Some(labels.clone()),
@@ -154,7 +157,7 @@ impl From<BlockLabels> for StoredLabels {
     fn from(labels: BlockLabels) -> Self {
         Self::new(
             labels.entries.len() as u32,
-            Plain::Kept(Arc::new(labels)),
+            PlainLabels::Kept(Arc::new(labels)),
             None,
         )
     }
@@ -169,20 +172,20 @@ impl PartialEq for StoredLabels {
 impl Eq for StoredLabels {}
 
 impl StoredLabels {
-    fn new(count: u32, plain: Plain, cold: Option<Cold>) -> Self {
+    fn new(count: u32, plain: PlainLabels, cold: Option<CompactLabels>) -> Self {
         static MADE: AtomicU64 = AtomicU64::new(0);
         Self {
             id: MADE.fetch_add(1, Ordering::Relaxed),
             count,
-            is_changed: cold.is_some(),
-            forms: Arc::new(Forms {
+            is_transformed: cold.is_some(),
+            representations: Arc::new(Representations {
                 table: OnceLock::new(),
                 state: Mutex::new(State {
                     plain,
-                    cold,
-                    reads: 0,
+                    compact: cold,
+                    read_score: 0,
                     has_tried_table: false,
-                    empty: None,
+                    unlabelled_series: None,
                 }),
             }),
             pinned: OnceLock::new(),
@@ -190,12 +193,16 @@ impl StoredLabels {
         }
     }
 
-    /// The labels that `change` makes of these. They count as compressed, and are made again for
-    /// each reader until they become a table.
+    /// Returns these labels transformed by `change`. The result counts as compressed, and is
+    /// computed again for each reader until it becomes a table.
     #[doc(hidden)]
-    pub fn changed(&self, change: Change) -> Self {
-        let cold = Cold::Changed(self.forms.clone(), change);
-        Self::new(self.count, Plain::Released(Weak::new(), 0), Some(cold))
+    pub fn transformed(&self, change: LabelTransform) -> Self {
+        let cold = CompactLabels::Changed(self.representations.clone(), change);
+        Self::new(
+            self.count,
+            PlainLabels::Released(Weak::new(), 0),
+            Some(cold),
+        )
     }
 
     /// A number that no other labels of this process have, unlike the id of a relabelled block.
@@ -215,7 +222,7 @@ impl StoredLabels {
     /// that way.
     #[inline]
     pub fn table(&self) -> Option<&LabelTable> {
-        self.forms.table.get()
+        self.representations.table.get()
     }
 
     /// The labels, decompressed if necessary.
@@ -227,46 +234,47 @@ impl StoredLabels {
     /// If that is all of them, the labels will not be needed again soon and are not cached, so the
     /// next block can reuse their memory while it is still in the CPU cache.
     pub fn get_for(&self, series: u32) -> Arc<BlockLabels> {
-        let mut state = self.forms.lock();
+        let mut state = self.representations.lock();
         let decompressions = match &state.plain {
-            Plain::Kept(labels) => return labels.clone(),
-            Plain::Released(labels, decompressions) => match labels.upgrade() {
+            PlainLabels::Kept(labels) => return labels.clone(),
+            PlainLabels::Released(labels, decompressions) => match labels.upgrade() {
                 Some(labels) => return labels,
                 None => *decompressions,
             },
         };
-        let labels = self.forms.read(&state, self.count);
-        if state.reads >= READS_MAX * CALLS_PER_READ {
-            self.forms.try_table(&mut state, &labels);
+        let labels = self.representations.read(&state, self.count);
+        if state.read_score >= READS_MAX * CALLS_PER_READ {
+            self.representations.try_table(&mut state, &labels);
         }
         state.plain = if decompressions >= DECOMPRESSIONS_MAX {
-            Plain::Kept(labels.clone())
+            PlainLabels::Kept(labels.clone())
         } else if series == self.count {
-            Plain::Released(Weak::new(), decompressions + 1)
+            PlainLabels::Released(Weak::new(), decompressions + 1)
         } else {
             keep_recent(labels.clone());
-            Plain::Released(Arc::downgrade(&labels), decompressions + 1)
+            PlainLabels::Released(Arc::downgrade(&labels), decompressions + 1)
         };
         labels
     }
 
-    /// Like `get`, for a reader that passes by once: nothing stays decompressed on its account.
+    /// Like `get`, for a one-time read: the decompressed labels are not cached.
     #[doc(hidden)]
     pub fn peek(&self) -> Arc<BlockLabels> {
-        self.forms.read(&self.forms.lock(), self.count)
+        self.representations
+            .read(&self.representations.lock(), self.count)
     }
 
     /// How many of these series have any label. Only the first call reads the labels.
     #[doc(hidden)]
     pub fn count_labelled(&self, series: Range<u32>) -> u32 {
-        let mut state = self.forms.lock();
-        let empty = state.empty.take().unwrap_or_else(|| {
-            let labels = self.forms.read(&state, self.count);
+        let mut state = self.representations.lock();
+        let empty = state.unlabelled_series.take().unwrap_or_else(|| {
+            let labels = self.representations.read(&state, self.count);
             let is_empty =
                 |index: &u32| matches!(labels.entry(*index), (own, []) if own.is_empty());
             (0..self.count).filter(is_empty).collect()
         });
-        let empty = state.empty.insert(empty);
+        let empty = state.unlabelled_series.insert(empty);
         let [from, to] =
             [series.start, series.end].map(|end| empty.partition_point(|at| *at < end));
         (series.len() - to.saturating_sub(from)) as u32
@@ -280,51 +288,56 @@ impl StoredLabels {
     /// Compresses the labels and drops the uncompressed copy. Later calls drop a copy that was
     /// decompressed for readers since. Returns the number of bytes freed.
     pub fn compress(&self, prefer: Prefer) -> usize {
-        let (forms, state) = (&*self.forms, &mut *self.forms.lock());
-        state.reads = match state.plain {
-            Plain::Released(_, 0) => state.reads.saturating_sub(1),
-            _ => state.reads.saturating_add(CALLS_PER_READ),
+        let forms = &*self.representations;
+        let state = &mut *self.representations.lock();
+        state.read_score = match state.plain {
+            PlainLabels::Released(_, 0) => state.read_score.saturating_sub(1),
+            _ => state.read_score.saturating_add(CALLS_PER_READ),
         };
-        let is_new = forms.table.get().is_none() && state.cold.is_none();
+        let is_new = forms.table.get().is_none() && state.compact.is_none();
         if !state.has_tried_table && (is_new || prefer == Prefer::Speed) {
             let labels = forms.read(state, self.count);
             if prefer == Prefer::Speed || is_small(&labels) {
                 forms.try_table(state, &labels);
             }
         }
-        if let (None, None, Plain::Kept(labels)) = (forms.table.get(), &state.cold, &state.plain) {
+        if let (None, None, PlainLabels::Kept(labels)) =
+            (forms.table.get(), &state.compact, &state.plain)
+        {
             let Some(compressed) = (!is_small(labels))
                 .then(|| Compressed::new(labels))
                 .flatten()
             else {
                 return 0;
             };
-            state.cold = Some(Cold::Bytes(compressed));
+            state.compact = Some(CompactLabels::Bytes(compressed));
         }
-        std::mem::replace(&mut state.plain, Plain::Released(Weak::new(), 0)).memory_bytes()
+        std::mem::replace(&mut state.plain, PlainLabels::Released(Weak::new(), 0)).memory_bytes()
     }
 
     /// Empties this thread's cache of decompressed labels, which may belong to blocks that no
     /// longer exist.
     pub fn clear_cache() {
         RECENT.take();
-        crate::contexts::clear();
+        crate::zstd_contexts::clear();
     }
 
     /// Whether there is a compressed copy.
     #[inline]
     pub fn is_compressed(&self) -> bool {
-        self.is_changed || self.table().is_some() || self.forms.lock().cold.is_some()
+        self.is_transformed
+            || self.table().is_some()
+            || self.representations.lock().compact.is_some()
     }
 
     /// The labels' current heap usage, in bytes.
     pub fn memory_bytes(&self) -> usize {
-        let state = self.forms.lock();
-        let compact = match &state.cold {
-            Some(Cold::Bytes(compressed)) => compressed.bytes.len(),
+        let state = self.representations.lock();
+        let compact = match &state.compact {
+            Some(CompactLabels::Bytes(compressed)) => compressed.bytes.len(),
             _ => self.table().map_or(0, LabelTable::memory_bytes),
         };
-        size_of::<Forms>() + state.plain.memory_bytes() + compact
+        size_of::<Representations>() + state.plain.memory_bytes() + compact
     }
 }
 
@@ -351,7 +364,9 @@ mod tests {
     /// Test labels for `count` series, some of which have no labels of their own or no target
     /// labels.
     fn labels(count: u32) -> BlockLabels {
-        let (mut bytes, mut entries, mut holes) = (Vec::new(), Vec::new(), Vec::new());
+        let mut bytes = Vec::new();
+        let mut entries = Vec::new();
+        let mut holes = Vec::new();
         for n in 0..count {
             for part in 0..n % 4 {
                 let target_label = u16::MAX - part as u16;
@@ -387,9 +402,9 @@ mod tests {
     #[test]
     fn changed_labels_take_no_memory_until_they_are_read_often() {
         let source = StoredLabels::from(labels(100));
-        let change = |own: &BlockLabels| BlockLabels {
-            bytes: vec![b'a'; own.bytes.len()].into(),
-            holes: own
+        let change = |labels: &BlockLabels| BlockLabels {
+            bytes: vec![b'a'; labels.bytes.len()].into(),
+            holes: labels
                 .holes
                 .iter()
                 .map(|hole| Hole {
@@ -397,9 +412,9 @@ mod tests {
                     ..*hole
                 })
                 .collect(),
-            ..own.clone()
+            ..labels.clone()
         };
-        let changed = source.changed(Box::new(change));
+        let changed = source.transformed(Box::new(change));
         source.compress(Prefer::Size);
         drop(source);
         for (idle_calls, is_table) in [(CALLS_PER_READ, false), (5, true)] {
@@ -408,7 +423,10 @@ mod tests {
                 (0..=idle_calls).for_each(|_| _ = changed.compress(Prefer::Size));
             }
             assert_eq!(changed.table().is_some(), is_table);
-            assert_eq!(changed.memory_bytes() > size_of::<Forms>(), is_table);
+            assert_eq!(
+                changed.memory_bytes() > size_of::<Representations>(),
+                is_table
+            );
         }
     }
 
@@ -416,7 +434,7 @@ mod tests {
     fn labels_that_are_read_often_stay_decompressed_until_the_next_compress() {
         // Each of the two label sets is large enough to evict the other from the `RECENT` cache.
         let both = [3000, 3000].map(|count| StoredLabels::from(labels(count)));
-        let released = both.each_ref().map(|own| own.compress(Prefer::Size));
+        let released = both.each_ref().map(|labels| labels.compress(Prefer::Size));
         let small = both[0].memory_bytes();
         for _ in 0..=DECOMPRESSIONS_MAX {
             assert_eq!(both[0].memory_bytes(), small);

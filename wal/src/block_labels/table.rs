@@ -9,11 +9,11 @@ use std::ops::Range;
 
 /// The flag bit for references to target labels. Each series is stored as a list of 16-bit
 /// references. A reference with this bit set stands for consecutive target labels to insert: its
-/// low `FIRST_BITS` bits hold the index of the first one, and the bits above them hold their
+/// low `FIRST_LABEL_BITS` bits hold the index of the first one, and the bits above them hold their
 /// number. Any other reference is the index of a label in the table.
-const HOLES: u16 = 1 << 15;
-const FIRST_BITS: u32 = 9;
-const HOLES_MAX: usize = (HOLES >> FIRST_BITS) as usize - 1;
+const HOLE_FLAG: u16 = 1 << 15;
+const FIRST_LABEL_BITS: u32 = 9;
+const HOLES_MAX: usize = (HOLE_FLAG >> FIRST_LABEL_BITS) as usize - 1;
 /// A label of up to this many bytes is copied as a chunk of exactly this size, and the excess is
 /// then truncated. That is faster than a variable-length copy.
 const COPY_BYTES: usize = 64;
@@ -54,7 +54,7 @@ impl LabelTable {
                         distinct.push(part);
                         distinct.len() - 1
                     });
-                    numbers.push(short(*index).filter(|index| *index < HOLES)?);
+                    numbers.push(short(*index).filter(|index| *index < HOLE_FLAG)?);
                 }
             }
             Some(())
@@ -65,12 +65,13 @@ impl LabelTable {
                 a.offset == b.offset && a.target_label.checked_add(1) == Some(b.target_label)
             });
             for holes in adjacent.flat_map(|holes| holes.chunks(HOLES_MAX)) {
-                let (offset, first) = (holes[0].offset as usize, holes[0].target_label);
-                if first >> FIRST_BITS > 0 {
+                let offset = holes[0].offset as usize;
+                let first = holes[0].target_label;
+                if first >> FIRST_LABEL_BITS > 0 {
                     return None;
                 }
                 push_labels(range.start..offset, &mut numbers)?;
-                numbers.push(HOLES | (holes.len() as u16) << FIRST_BITS | first);
+                numbers.push(HOLE_FLAG | (holes.len() as u16) << FIRST_LABEL_BITS | first);
                 range.start = offset;
             }
             push_labels(range, &mut numbers)?;
@@ -120,9 +121,12 @@ impl LabelTable {
     ) {
         debug_assert!(index < self.count(), "BUG: no such series");
         for &reference in &self.numbers[self.bounds(index as usize)] {
-            if reference >= HOLES {
-                let first = reference % (1 << FIRST_BITS);
-                fill(first..first + ((reference - HOLES) >> FIRST_BITS), out);
+            if reference >= HOLE_FLAG {
+                let first = reference % (1 << FIRST_LABEL_BITS);
+                fill(
+                    first..first + ((reference - HOLE_FLAG) >> FIRST_LABEL_BITS),
+                    out,
+                );
                 continue;
             }
             let label = self.bounds(usize::from(self.label_bounds) + usize::from(reference));
@@ -135,12 +139,13 @@ impl LabelTable {
         }
     }
 
-    /// The first label of series `index`, or its start. Empty if that is one of the target's.
+    /// The first encoded label of series `index`, or a prefix of it. Empty if the first label is a
+    /// target label.
     #[doc(hidden)]
     #[inline]
     pub fn start(&self, index: u32) -> &[u8] {
         match self.numbers[self.bounds(index as usize)].first() {
-            Some(&reference) if reference < HOLES => {
+            Some(&reference) if reference < HOLE_FLAG => {
                 &self.bytes[self.bounds(usize::from(self.label_bounds) + usize::from(reference))]
             }
             _ => &[],
@@ -213,22 +218,27 @@ mod tests {
     }
 
     proptest! {
-        #[test]
-        fn any_labels_come_back(series in vec(vec(part(), 0..4), 1..20)) {
-            let (mut bytes, mut entries, mut holes) = (Vec::new(), Vec::new(), Vec::new());
-            for parts in series {
-                for (text, first, count) in parts {
-                    bytes.extend(text);
-                    let labels = first..first + count;
-                    let offset = bytes.len() as u32;
-                    holes.extend(labels.map(|target_label| Hole { offset, target_label }));
+            #[test]
+            fn any_labels_come_back(series in vec(vec(part(), 0..4), 1..20)) {
+                let mut bytes = Vec::new();
+    let mut entries = Vec::new();
+    let mut holes = Vec::new();
+                for parts in series {
+                    for (text, first, count) in parts {
+                        bytes.extend(text);
+                        let labels = first..first + count;
+                        let offset = bytes.len() as u32;
+                        holes.extend(labels.map(|target_label| Hole { offset, target_label }));
+                    }
+                    let bytes_end = bytes.len() as u32;
+    let holes_end = holes.len() as u32;
+                    entries.push(BlockEntry { bytes_end, holes_end });
                 }
-                let (bytes_end, holes_end) = (bytes.len() as u32, holes.len() as u32);
-                entries.push(BlockEntry { bytes_end, holes_end });
+                let bytes = bytes.into();
+    let entries = entries.into();
+    let holes = holes.into();
+                let labels = BlockLabels { bytes, entries, holes };
+                prop_assert_eq!(LabelTable::new(&labels).unwrap().expand(), labels);
             }
-            let (bytes, entries, holes) = (bytes.into(), entries.into(), holes.into());
-            let labels = BlockLabels { bytes, entries, holes };
-            prop_assert_eq!(LabelTable::new(&labels).unwrap().expand(), labels);
         }
-    }
 }

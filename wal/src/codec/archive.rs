@@ -90,8 +90,8 @@ pub(crate) struct SidesDisk {
 pub(crate) struct SideTimestampDisk {
     pub(crate) timestamp_ms: i64,
     pub(crate) index: u32,
-    /// How many values after that at `index` have this timestamp too. Before version 3 these bytes
-    /// were padding, which is zero.
+    /// How many of the values after `index` have the same timestamp. Before version 3, these bytes
+    /// were zero padding.
     pub(crate) more: u32,
 }
 
@@ -133,7 +133,7 @@ pub(crate) struct RouteIndexDisk {
 }
 
 #[derive(Archive, Serialize, Debug, Default)]
-pub(crate) struct MapDisk {
+pub(crate) struct StoredRangeMap {
     /// For a segment that was rewritten without the records already sent, the original start offset
     /// of each byte range that was kept, ascending.
     pub(crate) from: Vec<u32>,

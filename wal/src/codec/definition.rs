@@ -18,8 +18,9 @@ use rkyv::util::AlignedVec;
 const ZSTD_LEVEL: i32 = 1;
 /// Payloads below this are not worth the compressor's time (bytes).
 const ZSTD_BYTES_MIN: usize = 128;
-/// The same for layouts. A target gets a new one whenever a series comes or goes, and building the
-/// entropy tables for a small one takes longer than encoding the scrape.
+/// Layouts below this size are not compressed. A target gets a new layout whenever a series comes
+/// or goes, and building zstd's entropy tables for a small one takes longer than encoding the
+/// scrape.
 const ZSTD_LAYOUT_BYTES_MIN: usize = 1 << 10;
 /// A zstd block of 128 KiB takes at least 4 bytes, so a higher claimed ratio means damage.
 const ZSTD_RATIO_MAX: u64 = 32 << 10;
@@ -27,8 +28,8 @@ const ZSTD_RATIO_MAX: u64 = 32 << 10;
 /// Serialises and compresses the definitions that records refer to, such as targets and series
 /// labels. It reuses its buffers.
 pub(crate) struct DefinitionEncoder {
-    plain: Vec<u8>,
-    packed: Vec<u8>,
+    uncompressed: Vec<u8>,
+    compressed: Vec<u8>,
     zstd: Option<zstd::bulk::Compressor<'static>>,
 }
 
@@ -41,15 +42,15 @@ impl std::fmt::Debug for DefinitionEncoder {
 impl DefinitionEncoder {
     pub(crate) fn new() -> Self {
         Self {
-            plain: Vec::new(),
-            packed: Vec::new(),
+            uncompressed: Vec::new(),
+            compressed: Vec::new(),
             // If no compressor can be allocated, definitions are written uncompressed.
             zstd: zstd::bulk::Compressor::new(ZSTD_LEVEL).ok(),
         }
     }
 
     pub(crate) fn buffer_bytes(&self) -> usize {
-        self.plain.capacity() + self.packed.capacity()
+        self.uncompressed.capacity() + self.compressed.capacity()
     }
 
     /// Appends a frame with the payload that `archive` writes. Returns false and appends nothing if
@@ -62,30 +63,30 @@ impl DefinitionEncoder {
         seq: u32,
         archive: impl FnOnce(&mut Vec<u8>) -> bool,
     ) -> bool {
-        self.plain.clear();
-        if !archive(&mut self.plain) || self.plain.len() > DEFINITION_BYTES_MAX {
-            self.plain = Vec::new();
+        self.uncompressed.clear();
+        if !archive(&mut self.uncompressed) || self.uncompressed.len() > DEFINITION_BYTES_MAX {
+            self.uncompressed = Vec::new();
             return false;
         }
-        let mut packed = false;
+        let mut compressed = false;
         let bytes_min = match kind {
             Kind::Layout => ZSTD_LAYOUT_BYTES_MIN,
             _ => ZSTD_BYTES_MIN,
         };
-        if self.plain.len() >= bytes_min
+        if self.uncompressed.len() >= bytes_min
             && let Some(zstd) = &mut self.zstd
         {
-            self.packed.clear();
-            self.packed
-                .reserve(zstd::zstd_safe::compress_bound(self.plain.len()));
-            packed = zstd
-                .compress_to_buffer(&self.plain, &mut self.packed)
-                .is_ok_and(|len| len < self.plain.len());
+            self.compressed.clear();
+            self.compressed
+                .reserve(zstd::zstd_safe::compress_bound(self.uncompressed.len()));
+            compressed = zstd
+                .compress_to_buffer(&self.uncompressed, &mut self.compressed)
+                .is_ok_and(|len| len < self.uncompressed.len());
         }
-        let (flags, payload) = if packed {
-            (FLAG_ZSTD, &self.packed)
+        let (flags, payload) = if compressed {
+            (FLAG_ZSTD, &self.compressed)
         } else {
-            (0, &self.plain)
+            (0, &self.uncompressed)
         };
         append_frame(out, seed, kind, VERSION, flags, seq, |out| {
             out.extend_from_slice(payload);
@@ -117,8 +118,8 @@ pub(crate) fn plain_payload<'a>(
         .ok_or(DamageKind::Content)? as usize;
     scratch.clear();
     scratch.resize(claimed, 0);
-    let len =
-        crate::contexts::decompress(bytes, &mut scratch[..]).map_err(|_| DamageKind::Content)?;
+    let len = crate::zstd_contexts::decompress(bytes, &mut scratch[..])
+        .map_err(|_| DamageKind::Content)?;
     Ok(&scratch[..len])
 }
 
@@ -413,7 +414,7 @@ mod tests {
         assert!(header.verify(7, payload));
         assert!(!header.verify(8, payload));
         let mut scratch = AlignedVec::new();
-        let plain = plain_payload(header.flags, payload, &mut scratch).unwrap();
-        assert_eq!(read_target(plain).unwrap().labels, target.labels);
+        let uncompressed = plain_payload(header.flags, payload, &mut scratch).unwrap();
+        assert_eq!(read_target(uncompressed).unwrap().labels, target.labels);
     }
 }

@@ -40,7 +40,8 @@ pub(crate) fn map_base(
             if known.block != span.block || known.from >= span.to {
                 break;
             }
-            let (from, to) = (known.from.max(span.from), known.to.min(span.to));
+            let from = known.from.max(span.from);
+            let to = known.to.min(span.to);
             let source = values_start + (from - known.from) as usize;
             let target = out_start + (from - span.from) as usize;
             let len = (to - from) as usize;

@@ -1,4 +1,4 @@
-//! Converts between log contents and the payloads of frames.
+//! Converts between the WAL's contents and the payloads of frames.
 
 pub(crate) mod archive;
 pub(crate) mod columns;

@@ -9,7 +9,7 @@ use crate::error::DamageKind;
 use crate::scrape::{Exemplar, OptionalColumns, SideBytes, SideTimestamp};
 
 impl SidesDisk {
-    /// With `shares`, neighbours with equal timestamps have one entry.
+    /// If `shares` is set, consecutive samples with equal timestamps are stored as one entry.
     pub(crate) fn new(sides: &OptionalColumns, shares: bool) -> Self {
         let timestamps = |column: &[SideTimestamp]| {
             column
@@ -51,7 +51,10 @@ fn can_share(a: &SideTimestamp, b: &SideTimestamp) -> bool {
 
 /// Whether sharing timestamps makes these columns smaller.
 pub(crate) fn can_share_timestamps(sides: &OptionalColumns) -> bool {
-    let mut pairs = (sides.timestamps.windows(2)).chain(sides.start_timestamps.windows(2));
+    let mut pairs = sides
+        .timestamps
+        .windows(2)
+        .chain(sides.start_timestamps.windows(2));
     pairs.any(|pair| can_share(&pair[0], &pair[1]))
 }
 
@@ -72,7 +75,8 @@ fn read_timestamps(
     let count = Some(counts.sum::<u64>()).filter(|count| *count <= values.into());
     let mut read = Vec::with_capacity(count.ok_or(DamageKind::Content)? as usize);
     for side in column {
-        let (first, timestamp_ms) = (side.index.to_native(), side.timestamp_ms.to_native());
+        let first = side.index.to_native();
+        let timestamp_ms = side.timestamp_ms.to_native();
         let indexes = first..=first.saturating_add(side.more.to_native());
         read.extend(indexes.map(|index| SideTimestamp {
             index,
@@ -87,7 +91,7 @@ fn read_timestamps(
 ///
 /// # Errors
 /// `Content` if a sample index is too large or out of order.
-pub(crate) fn read_sides(
+pub(crate) fn read_optional_columns(
     disk: &ArchivedSidesDisk,
     values: u32,
 ) -> Result<OptionalColumns, DamageKind> {
@@ -128,18 +132,23 @@ pub(crate) fn read_sides(
 /// Whether the sample indexes in every optional column are ascending and below `values`, the number
 /// of values. Only exemplars may repeat an index.
 pub(crate) fn in_order(sides: &OptionalColumns, values: u32) -> bool {
-    fn rising<T>(column: &[T], values: u32, strictly: bool, index: impl Fn(&T) -> u32) -> bool {
+    fn is_ascending<T>(
+        column: &[T],
+        values: u32,
+        strictly: bool,
+        index: impl Fn(&T) -> u32,
+    ) -> bool {
         column.last().is_none_or(|last| index(last) < values)
             && column.windows(2).all(|pair| {
                 index(&pair[0]) < index(&pair[1])
                     || (!strictly && index(&pair[0]) == index(&pair[1]))
             })
     }
-    rising(&sides.timestamps, values, true, |side| side.index)
-        && rising(&sides.start_timestamps, values, true, |side| side.index)
-        && rising(&sides.exemplars, values, false, |side| side.index)
-        && rising(&sides.histograms, values, true, |side| side.index)
-        && rising(&sides.skipped, values, true, |index| *index)
+    is_ascending(&sides.timestamps, values, true, |side| side.index)
+        && is_ascending(&sides.start_timestamps, values, true, |side| side.index)
+        && is_ascending(&sides.exemplars, values, false, |side| side.index)
+        && is_ascending(&sides.histograms, values, true, |side| side.index)
+        && is_ascending(&sides.skipped, values, true, |index| *index)
 }
 
 #[cfg(test)]
@@ -152,7 +161,7 @@ mod tests {
     fn read(disk: &SidesDisk, values: u32) -> Result<OptionalColumns, DamageKind> {
         let mut bytes = AlignedVec::<16>::new();
         assert!(archive_into!(disk, &mut bytes));
-        read_sides(access!(ArchivedSidesDisk, &bytes)?, values)
+        read_optional_columns(access!(ArchivedSidesDisk, &bytes)?, values)
     }
 
     #[test]
@@ -162,8 +171,11 @@ mod tests {
             timestamp_ms: i64,
             index: u32,
         }
-        let (timestamp_ms, index, more) = (-1, u32::MAX, 0);
-        let (mut earlier, mut now) = (Vec::new(), Vec::new());
+        let timestamp_ms = -1;
+        let index = u32::MAX;
+        let more = 0;
+        let mut earlier = Vec::new();
+        let mut now = Vec::new();
         assert!(archive_into!(
             &vec![Earlier {
                 timestamp_ms,

@@ -32,12 +32,12 @@ pub(crate) struct RecordSummary {
 pub(crate) struct RecordEncoder {
     columns: Columns,
     stale: Vec<RunDisk>,
-    /// Whether records may have version 3, which `f3ba5ddf` cannot read.
+    /// Whether records may have version 3, which releases up to commit `f3ba5ddf` cannot read.
     pub(crate) shares_timestamps: bool,
 }
 
 impl RecordEncoder {
-    /// The oldest version that has all that a record uses, so that older nodes can read it if
+    /// The oldest format version that can represent this record, so that older nodes can read it if
     /// possible.
     pub(crate) fn version(&self, scrape: &Scrape, references: References) -> u8 {
         match scrape.sides.as_deref() {

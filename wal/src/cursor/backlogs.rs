@@ -7,19 +7,27 @@ use crate::segment::index::Index;
 use crate::segment::load::Loader;
 use std::collections::BTreeMap;
 
-/// By endpoint: where the count begins, and the samples from there on.
+/// For each endpoint, the position at which counting starts and the number of samples from there
+/// on.
 #[derive(Debug, Clone, Default)]
-pub(crate) struct Backlogs(BTreeMap<Box<str>, (Position, u64)>);
+pub(crate) struct RecoveredBacklogs(BTreeMap<Box<str>, (Position, u64)>);
 
-impl Backlogs {
+impl RecoveredBacklogs {
     pub(crate) fn new(cursors: &CursorSet) -> Self {
-        let empty = |it: &Cursor| (it.endpoint.clone(), (cursors.all_unsent_from(it), 0));
+        let empty = |cursor: &Cursor| {
+            (
+                cursor.endpoint.clone(),
+                (cursors.all_unsent_from(cursor), 0),
+            )
+        };
         Self(cursors.iter().map(empty).collect())
     }
 
-    /// Leaves out the records whose route cannot be read. Their reader reports that.
+    /// Counts the samples of one segment. Records with an unreadable route are skipped; the damage
+    /// is reported when they are read for sending.
     pub(crate) fn add(&mut self, file: &SegmentFile, index: &Index, limit: u32) {
-        let (mut loader, segment) = (Loader::new(0), file.header.segment);
+        let mut loader = Loader::new(0);
+        let segment = file.header.segment;
         for records in &index.routes {
             let route = loader.route(file, records.route, limit);
             for endpoint in route.iter().flat_map(|route| &route.endpoints) {
@@ -34,12 +42,15 @@ impl Backlogs {
 }
 
 impl CursorSet {
-    /// The position after all that the cursor, its parts and its marks may have acknowledged.
+    /// The position from which the endpoint has certainly acknowledged nothing: the highest of its
+    /// cursor's `low_water` and the positions in its parts and marks.
     fn all_unsent_from(&self, cursor: &Cursor) -> Position {
         let parts = self.parts(&cursor.endpoint).into_iter();
         let parts = parts.flat_map(|part| [part.low_water, part.highest_sent]);
         let marks = self.acknowledged(&cursor.endpoint).into_iter();
-        (parts.chain(marks.map(|(_, until)| until))).fold(cursor.low_water, Position::max)
+        parts
+            .chain(marks.map(|(_, until)| until))
+            .fold(cursor.low_water, Position::max)
     }
 
     /// The samples that recovery has counted for an endpoint, or 0 if its cursor has moved since.

@@ -10,7 +10,7 @@ use crate::scrape::Position;
 /// position, even those addressed to others (a backfill). `\0ENDPOINT\0OLD` means that the endpoint
 /// was previously called `OLD`, whose samples are acknowledged up to the entry's `low_water`; after
 /// a takeover it has such an entry for itself too. `\0ENDPOINT\0\0NAME` is one of its `parts`.
-pub(super) const MARK: char = '\0';
+pub(super) const MARK_PREFIX: char = '\0';
 impl CursorSet {
     /// Moves a cursor to an endpoint's new identity and remembers the old one. Returns false if
     /// `from` has no cursor or `to` already has one.
@@ -28,7 +28,7 @@ impl CursorSet {
         self.add(&former_mark(from, from), Position::default());
         let former = self.acknowledged(from);
         let parts = self.parts(from);
-        self.end_marks(from);
+        self.remove_marks(from);
         self.set_parts(to, &parts);
         if let Some(until) = until {
             self.begin_backfill(to, until);
@@ -55,7 +55,7 @@ impl CursorSet {
         let prefix = former_mark(endpoint, "");
         let of_mark = |mark: &Cursor| {
             let former = &mark.endpoint[prefix.len()..];
-            (!former.starts_with(MARK)).then(|| (former.into(), mark.low_water))
+            (!former.starts_with(MARK_PREFIX)).then(|| (former.into(), mark.low_water))
         };
         let marks = &self.cursors[self.range(&prefix)];
         marks.iter().filter_map(of_mark).collect()
@@ -71,9 +71,9 @@ impl CursorSet {
 
     /// Forgets an endpoint's previous identities, its parts and its backfill (the sending of older
     /// records that were not addressed to it).
-    pub(super) fn end_marks(&mut self, endpoint: &str) {
+    pub(super) fn remove_marks(&mut self, endpoint: &str) {
         self.end_backfill(endpoint);
-        let prefix = format!("{MARK}{endpoint}{MARK}");
+        let prefix = format!("{MARK_PREFIX}{endpoint}{MARK_PREFIX}");
         self.cursors
             .retain(|mark| !mark.endpoint.starts_with(&*prefix));
         self.changes += 1;
@@ -82,13 +82,13 @@ impl CursorSet {
     /// Starts a backfill: the endpoint is sent every record before `until`, even those addressed
     /// only to other endpoints. This lasts across restarts until `end_backfill`.
     pub fn begin_backfill(&mut self, endpoint: &str, until: Position) {
-        self.add(&format!("{MARK}{endpoint}"), until);
+        self.add(&format!("{MARK_PREFIX}{endpoint}"), until);
     }
 
     /// If the endpoint is being sent older records that were not addressed to it (a backfill), the
     /// position at which those records end.
     pub fn backfill_until(&self, endpoint: &str) -> Option<Position> {
-        let mark = self.get(&format!("{MARK}{endpoint}"));
+        let mark = self.get(&format!("{MARK_PREFIX}{endpoint}"));
         mark.map(|mark| mark.low_water)
     }
 
@@ -97,23 +97,29 @@ impl CursorSet {
     pub(crate) fn backfills(&self) -> impl Iterator<Item = (Position, Position)> {
         let marks = self.cursors.iter();
         marks.filter_map(|mark| {
-            let endpoint = mark.endpoint.strip_prefix(MARK)?;
-            let cursor = self.get(endpoint).filter(|cursor| self.holds(cursor))?;
+            let endpoint = mark.endpoint.strip_prefix(MARK_PREFIX)?;
+            let cursor = self
+                .get(endpoint)
+                .filter(|cursor| self.retains_segments(cursor))?;
             Some((cursor.low_water, mark.low_water))
         })
     }
 
     /// A pair of current and previous identity for every recorded rename of an endpoint.
-    pub(crate) fn all_former(&self) -> impl Iterator<Item = (&str, &str)> {
+    pub(crate) fn renames(&self) -> impl Iterator<Item = (&str, &str)> {
         let marks = self.cursors.iter();
-        let pairs = marks.filter_map(|mark| mark.endpoint.strip_prefix(MARK)?.split_once(MARK));
-        pairs.filter(|(endpoint, former)| !former.starts_with(MARK) && former != endpoint)
+        let pairs = marks.filter_map(|mark| {
+            mark.endpoint
+                .strip_prefix(MARK_PREFIX)?
+                .split_once(MARK_PREFIX)
+        });
+        pairs.filter(|(endpoint, former)| !former.starts_with(MARK_PREFIX) && former != endpoint)
     }
 
     /// Stops sending an endpoint older records that were not addressed to it (a backfill), because
     /// all are sent or the endpoint is gone.
     pub fn end_backfill(&mut self, endpoint: &str) {
-        if let Ok(index) = self.find(&format!("{MARK}{endpoint}")) {
+        if let Ok(index) = self.find(&format!("{MARK_PREFIX}{endpoint}")) {
             self.cursors.remove(index);
             self.changes += 1;
         }
@@ -121,9 +127,9 @@ impl CursorSet {
 }
 
 pub(super) fn former_mark(endpoint: &str, former: &str) -> String {
-    format!("{MARK}{endpoint}{MARK}{former}")
+    format!("{MARK_PREFIX}{endpoint}{MARK_PREFIX}{former}")
 }
 
 pub(super) fn is_mark(cursor: &Cursor) -> bool {
-    cursor.endpoint.starts_with(MARK)
+    cursor.endpoint.starts_with(MARK_PREFIX)
 }

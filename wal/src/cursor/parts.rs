@@ -4,7 +4,7 @@
 //! The endpoint's own cursor stays before all unsent records, and it alone keeps segments. Parts
 //! only tell the sender which later records it need not send again, so ignoring them loses nothing.
 
-use super::marks::MARK;
+use super::marks::MARK_PREFIX;
 use super::{Cursor, CursorSet};
 use crate::scrape::Position;
 
@@ -38,8 +38,8 @@ impl CursorSet {
         let prefix = prefix(endpoint);
         let mut entries = Vec::from_iter(parts.iter().map(|part| Cursor {
             endpoint: format!("{prefix}{}", part.name).into(),
-            low_water: self.moved.apply(part.low_water),
-            highest_sent: self.moved.apply(part.highest_sent),
+            low_water: self.rewrites.apply(part.low_water),
+            highest_sent: self.rewrites.apply(part.highest_sent),
             removed_at_ms: None,
         }));
         entries.sort_unstable_by(|a, b| a.endpoint.cmp(&b.endpoint));
@@ -59,7 +59,7 @@ impl CursorSet {
         };
     }
 
-    /// What `set_stalled` has recorded.
+    /// Whether all of the endpoint's requests fail, as recorded by `set_stalled`.
     #[doc(hidden)]
     pub fn is_stalled(&self, endpoint: &str) -> bool {
         self.stalled.contains(endpoint)
@@ -73,7 +73,7 @@ impl CursorSet {
 }
 
 fn prefix(endpoint: &str) -> String {
-    format!("{MARK}{endpoint}{MARK}{MARK}")
+    format!("{MARK_PREFIX}{endpoint}{MARK_PREFIX}{MARK_PREFIX}")
 }
 
 #[cfg(test)]

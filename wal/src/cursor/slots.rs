@@ -50,9 +50,9 @@ impl CursorSet {
         }
         let doublings = doublings_for(bytes.len())?;
         // A failed save may still have reached the disk, so never go back to a smaller slot.
-        self.doublings = self.doublings.max(doublings);
+        self.slot_doublings = self.slot_doublings.max(doublings);
         let mut generation = self.generation + 1;
-        if self.doublings > self.saved_doublings && generation.is_multiple_of(2) {
+        if self.slot_doublings > self.saved_slot_doublings && generation.is_multiple_of(2) {
             // The slots are growing, and a larger first slot would overwrite the second one, which
             // holds the last save. Skip a save number, so that this save goes to the new second
             // slot.
@@ -63,14 +63,14 @@ impl CursorSet {
         bytes[8..12].copy_from_slice(&u32::from(VERSION).to_le_bytes());
         bytes[12..16].copy_from_slice(&len.to_le_bytes());
         bytes[16..24].copy_from_slice(&generation.to_le_bytes());
-        bytes[28..32].copy_from_slice(&self.doublings.to_le_bytes());
+        bytes[28..32].copy_from_slice(&self.slot_doublings.to_le_bytes());
         let crc = slot_crc(&bytes);
         bytes[24..28].copy_from_slice(&crc.to_le_bytes());
         Some(SlotWrite {
-            offset: (generation % 2) * slot_bytes(self.doublings) as u64,
+            offset: (generation % 2) * slot_bytes(self.slot_doublings) as u64,
             bytes,
             generation,
-            doublings: self.doublings,
+            doublings: self.slot_doublings,
             changes: self.changes,
             advances: self.advances,
         })
@@ -80,8 +80,9 @@ impl CursorSet {
     /// must then use the same slot again, so that the other slot stays valid.
     pub fn saved(&mut self, slot: &SlotWrite) {
         self.generation = slot.generation;
-        self.saved_doublings = slot.doublings;
-        (self.saved_changes, self.saved_advances) = (slot.changes, slot.advances);
+        self.saved_slot_doublings = slot.doublings;
+        self.saved_changes = slot.changes;
+        self.saved_advances = slot.advances;
         self.written(slot);
     }
 
@@ -113,7 +114,7 @@ pub fn decode(bytes: &[u8]) -> CursorFile {
         let Some(slot) = bytes.get(slot_bytes(doublings)..) else {
             break;
         };
-        let second = decode_slot(slot).filter(|second| second.doublings == doublings);
+        let second = decode_slot(slot).filter(|second| second.slot_doublings == doublings);
         let newest = cursors.as_ref().map(|newest| newest.generation);
         if second.as_ref().map(|second| second.generation) > newest {
             cursors = second;
@@ -121,7 +122,7 @@ pub fn decode(bytes: &[u8]) -> CursorFile {
     }
     let cursors = cursors.unwrap_or_default();
     let second = bytes
-        .get(slot_bytes(cursors.doublings)..)
+        .get(slot_bytes(cursors.slot_doublings)..)
         .unwrap_or_default();
     slots_damaged += u32::from(decode_slot(second).is_none() && !is_unused(second));
     CursorFile {
@@ -178,8 +179,8 @@ fn decode_slot(slot: &[u8]) -> Option<CursorSet> {
     Some(CursorSet {
         cursors,
         generation,
-        saved_doublings: doublings,
-        doublings,
+        saved_slot_doublings: doublings,
+        slot_doublings: doublings,
         ..CursorSet::default()
     })
 }
@@ -230,7 +231,8 @@ mod tests {
     #[test]
     fn slots_grow_and_a_torn_save_costs_nothing() {
         for small_saves in 0..4 {
-            let (mut set, mut file) = (CursorSet::default(), Vec::new());
+            let mut set = CursorSet::default();
+            let mut file = Vec::new();
             let mut endpoints = vec![1; small_saves];
             endpoints.extend([8, 9, 9, 9, 20, 20, 1, 21]);
             for (step, endpoints) in endpoints.into_iter().enumerate() {
@@ -243,7 +245,8 @@ mod tests {
                     _ => grow(&mut set, endpoints),
                 }
                 let at = Position::new(step as u64 + 1, 0);
-                let names: Vec<Box<str>> = set.iter().map(|one| one.endpoint.clone()).collect();
+                let names: Vec<Box<str>> =
+                    set.iter().map(|cursor| cursor.endpoint.clone()).collect();
                 for name in &names {
                     set.advance(name, at, at);
                 }
@@ -283,7 +286,8 @@ mod tests {
     #[test]
     fn a_larger_slot_that_was_not_known_to_be_saved_is_not_found_again() {
         for small_saves in 1..4 {
-            let (mut set, mut file) = (CursorSet::default(), Vec::new());
+            let mut set = CursorSet::default();
+            let mut file = Vec::new();
             for step in 0..small_saves {
                 set.add(&format!("{step}"), Position::default());
                 let slot = set.encode().expect("it fits");

@@ -1,17 +1,20 @@
 //! Lets an endpoint that has a cursor take over the backlog of another, and give it back.
 //!
-//! The heir's cursor goes back to the earlier of the two. The mark of each of its identities keeps
-//! the position up to which that identity's samples are acknowledged, so none is sent twice.
+//! The successor's cursor moves back to the earlier of the two positions. For each of its
+//! identities, a mark (see `marks`) keeps the position up to which that identity's samples are
+//! acknowledged, so that none is sent twice.
 
 use super::marks::former_mark;
 use super::{Cursor, CursorSet};
 use crate::scrape::Position;
 
-/// No identity begins with a NUL.
+/// Starts an entry that holds an acknowledged position. No identity begins with a NUL, so the two
+/// cannot be confused.
 const PREFIX: &str = "\0acknowledged ";
 
-/// Reads an entry of [`CursorSet::inheritance`] that says how far an identity is acknowledged.
-pub fn acknowledged_in(entry: &str) -> Option<(&str, Position)> {
+/// Reads an entry of [`CursorSet::inherited_entries`] that says how far an identity is
+/// acknowledged.
+pub fn parse_acknowledged(entry: &str) -> Option<(&str, Position)> {
     let (position, identity) = entry.strip_prefix(PREFIX)?.split_once(' ')?;
     let (segment, offset) = position.split_once(':')?;
     let position = Position::new(segment.parse().ok()?, offset.parse().ok()?);
@@ -21,27 +24,28 @@ pub fn acknowledged_in(entry: &str) -> Option<(&str, Position)> {
 #[doc(hidden)]
 impl CursorSet {
     /// Merges the cursor of `from` into that of `heir`. Returns false unless both have one.
-    pub fn take_over(&mut self, from: &str, heir: &str) -> bool {
-        let (Some(gone), Some(own)) = (self.get(from).cloned(), self.get(heir).cloned()) else {
+    pub fn take_over(&mut self, from: &str, successor: &str) -> bool {
+        let (Some(gone), Some(own)) = (self.get(from).cloned(), self.get(successor).cloned())
+        else {
             return false;
         };
-        assert_ne!(from, heir, "an endpoint is not its own heir");
-        let is_behind = self.holds(&gone) && gone.low_water < own.low_water;
+        assert_ne!(from, successor, "an endpoint is not its own heir");
+        let is_behind = self.retains_segments(&gone) && gone.low_water < own.low_water;
         for cursor in [&own, &gone] {
             self.add(
                 &former_mark(&cursor.endpoint, &cursor.endpoint),
                 cursor.low_water,
             );
             for (identity, until) in self.acknowledged(&cursor.endpoint) {
-                self.set_former(heir, &identity, until.max(cursor.low_water));
+                self.set_former(successor, &identity, until.max(cursor.low_water));
             }
         }
-        self.end_marks(from);
+        self.remove_marks(from);
         self.let_go.remove(from);
-        // A part would pass over the records of the other.
-        self.set_parts(heir, &[]);
+        // Drop the successor's parts, which would make it skip the records that it takes over.
+        self.set_parts(successor, &[]);
         self.cursors.retain(|cursor| *cursor.endpoint != *from);
-        if let (true, Ok(index)) = (is_behind, self.find(heir)) {
+        if let (true, Ok(index)) = (is_behind, self.find(successor)) {
             self.cursors[index] = Cursor {
                 endpoint: own.endpoint,
                 removed_at_ms: own.removed_at_ms,
@@ -51,23 +55,26 @@ impl CursorSet {
         true
     }
 
-    /// If another endpoint has taken over from `identity`, which has no cursor, gives it one at the
-    /// position that the other has reached with its samples.
+    /// Undoes a takeover: if `identity` has no cursor because another endpoint took it over, gives
+    /// it a cursor at the position up to which that endpoint has sent its samples.
     pub fn give_back(&mut self, identity: &str) {
-        let heirs = self.all_former().filter(|(_, former)| *former == identity);
-        let heir = heirs.filter_map(|(heir, _)| self.get(heir)).last().cloned();
-        let Some(heir) = heir.filter(|_| self.get(identity).is_none()) else {
+        let heirs = self.renames().filter(|(_, former)| *former == identity);
+        let successor = heirs
+            .filter_map(|(successor, _)| self.get(successor))
+            .last()
+            .cloned();
+        let Some(successor) = successor.filter(|_| self.get(identity).is_none()) else {
             return;
         };
-        if let Ok(index) = self.find(&former_mark(&heir.endpoint, identity)) {
+        if let Ok(index) = self.find(&former_mark(&successor.endpoint, identity)) {
             let until = self.cursors.remove(index).low_water;
-            self.add(identity, until.max(heir.low_water));
+            self.add(identity, until.max(successor.low_water));
         }
     }
 
-    /// The endpoint's former identities, and an entry for each of its identities that is
-    /// acknowledged beyond its cursor. [`acknowledged_in`] reads those.
-    pub fn inheritance(&self, endpoint: &str) -> Vec<Box<str>> {
+    /// The endpoint's former identities, plus an entry for each identity that is acknowledged
+    /// beyond the endpoint's cursor. [`parse_acknowledged`] parses these entries.
+    pub fn inherited_entries(&self, endpoint: &str) -> Vec<Box<str>> {
         let cursor = self.get(endpoint).map(|cursor| cursor.low_water);
         let mut ahead = self.acknowledged(endpoint);
         ahead.retain(|(_, until)| Some(*until) > cursor);
@@ -88,8 +95,8 @@ mod tests {
     }
 
     fn ahead(set: &CursorSet, endpoint: &str) -> Vec<(String, u64)> {
-        let entries = set.inheritance(endpoint);
-        let ahead = entries.iter().filter_map(|entry| acknowledged_in(entry));
+        let entries = set.inherited_entries(endpoint);
+        let ahead = entries.iter().filter_map(|entry| parse_acknowledged(entry));
         Vec::from_iter(ahead.map(|(identity, until)| (identity.to_owned(), until.segment)))
     }
 

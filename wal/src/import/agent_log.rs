@@ -1,4 +1,4 @@
-//! Reads a Prometheus agent's whole log as a sequence of scrapes, and collects the damage it finds.
+//! Reads a Prometheus agent's whole WAL as a sequence of scrapes, and collects the damage it finds.
 
 use super::files::{PageReader, WalFiles};
 use super::pages::{Item, PageDamage};
@@ -10,7 +10,7 @@ use std::collections::VecDeque;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-/// A reader that goes through a Prometheus agent's write-ahead log from beginning to end.
+/// A reader that goes through a Prometheus agent's WAL from beginning to end.
 #[derive(Debug)]
 pub struct AgentLog {
     storage: Arc<dyn Storage>,
@@ -24,11 +24,11 @@ pub struct AgentLog {
 }
 
 impl AgentLog {
-    /// Opens the log in `path`. Samples older than the time that `since` returns for their target
+    /// Opens the WAL in `path`. Samples older than the time that `since` returns for their target
     /// are skipped.
     ///
     /// # Errors
-    /// `path` holds no log, or cannot be listed.
+    /// `path` holds no WAL, or cannot be listed.
     pub fn open(storage: Arc<dyn Storage>, path: &Path, since: Since) -> Result<Self, ReadError> {
         let found = WalFiles::find(&*storage, path)?;
         Ok(Self {
@@ -61,7 +61,8 @@ impl AgentLog {
                 self.open = Some((path, reader));
                 continue;
             };
-            let (scrapes, damage) = (&mut self.scrapes, &mut self.damage);
+            let scrapes = &mut self.scrapes;
+            let damage = &mut self.damage;
             let bytes = reader.next(&mut |item| match item {
                 Item::Record(record) => scrapes.record(record),
                 Item::Damage(place) => damage.push((path.clone(), place)),

@@ -1,4 +1,4 @@
-//! Reads the numbers and strings of a Prometheus log record in sequence.
+//! Reads the numbers and strings of a Prometheus WAL record in sequence.
 
 /// The unread rest of a record. Every method returns `None` for truncated or invalid input.
 #[derive(Debug, Clone)]

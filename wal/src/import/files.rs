@@ -6,7 +6,7 @@ use crate::storage::Storage;
 use std::io;
 use std::path::{Path, PathBuf};
 
-/// Files of a log in the order in which they must be read.
+/// Files of a WAL in the order in which they must be read.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct WalFiles {
     /// Paths with sizes (bytes).
@@ -16,11 +16,11 @@ pub struct WalFiles {
 }
 
 impl WalFiles {
-    /// Finds the log in `path` or its `wal` subdirectory: the newest checkpoint, and the segments
+    /// Finds the WAL in `path` or its `wal` subdirectory: the newest checkpoint, and the segments
     /// after it.
     ///
     /// # Errors
-    /// The directory cannot be read, or holds no log (`NotFound`).
+    /// The directory cannot be read, or holds no WAL (`NotFound`).
     pub fn find(storage: &dyn Storage, path: &Path) -> Result<Self, ReadError> {
         for dir in [path.join("wal"), path.to_path_buf()] {
             let found = Self::in_dir(storage, &dir)?;

@@ -1,4 +1,4 @@
-//! Converts a native histogram from a Prometheus log record to remote write 1.0, without its
+//! Converts a native histogram from a Prometheus WAL record to remote write 1.0, without its
 //! timestamp.
 //!
 //! Source of the output's field numbers: `types.proto` of
@@ -25,7 +25,8 @@ pub(super) fn take_histogram(
         false => (bytes.unsigned()?, bytes.unsigned()?),
     };
     let sum = bytes.fixed()?;
-    let (mut positive, mut negative) = (Vec::new(), Vec::new());
+    let mut positive = Vec::new();
+    let mut negative = Vec::new();
     put_spans(&mut positive, 11, bytes)?;
     put_spans(&mut negative, 8, bytes)?;
     put_buckets(&mut positive, 12, bytes, is_float)?;

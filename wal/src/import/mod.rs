@@ -1,4 +1,4 @@
-//! Reads the write-ahead log of Prometheus in agent mode, or of Alloy, as scrapes to send.
+//! Reads the WAL of Prometheus in agent mode, or of Alloy, as scrapes to send.
 //!
 //! `files` finds the files, `pages` splits them into records, `record` decodes those, and `scrapes`
 //! groups the samples. `agent_log` combines these steps. Damage is reported and skipped.

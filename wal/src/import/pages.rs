@@ -1,4 +1,4 @@
-//! Parses the 32 KiB pages of a Prometheus log into decompressed records, and reports damaged
+//! Parses the 32 KiB pages of a Prometheus WAL into decompressed records, and reports damaged
 //! ranges.
 //!
 //! A page holds fragments, each with a big-endian header: type, length (2 bytes) and CRC-32C (4
@@ -66,9 +66,9 @@ impl PageFault {
 #[derive(Debug, Default)]
 pub struct Pages {
     /// The fragments of the unfinished record, concatenated.
-    parts: Vec<u8>,
+    fragments: Vec<u8>,
     /// The file offset at which the unfinished record began.
-    begun: Option<u64>,
+    record_start_offset: Option<u64>,
     /// Whether the rest of a damaged record is being skipped.
     skipping: bool,
     plain: Vec<u8>,
@@ -91,25 +91,25 @@ impl Pages {
             if rest[0] & TYPE_MASK == 0 {
                 // An unfinished record must continue at the start of the next page, without
                 // padding.
-                if let Some(from) = self.begun {
-                    self.lose();
+                if let Some(from) = self.record_start_offset {
+                    self.discard_record();
                     each(incomplete(from, offset + at as u64));
                 }
                 if rest.iter().any(|byte| *byte != 0) {
-                    self.lose();
+                    self.discard_record();
                     each(place(at, page.len(), PageFault::Header));
                 }
                 return;
             }
             let fragment = parse(rest);
             let Some((kind, data, checksum)) = fragment else {
-                self.lose();
+                self.discard_record();
                 each(place(at, page.len(), PageFault::Header));
                 return;
             };
             let end = at + HEADER_BYTES + data.len();
             if crc32c::crc32c(data) != checksum {
-                self.lose();
+                self.discard_record();
                 // The fragment's length may be damaged too. If the previous fragment was also bad,
                 // skip the rest of the page.
                 let to = if was_bad { page.len() } else { end };
@@ -129,16 +129,16 @@ impl Pages {
 
     /// Handles the end of the file, reporting an unfinished record as damage.
     pub fn end(&mut self, offset: u64, each: &mut dyn FnMut(Item<'_>)) {
-        if let Some(from) = self.begun.take() {
+        if let Some(from) = self.record_start_offset.take() {
             each(incomplete(from, offset));
         }
-        self.parts.clear();
+        self.fragments.clear();
         self.skipping = false;
     }
 
-    fn lose(&mut self) {
-        self.parts.clear();
-        self.begun = None;
+    fn discard_record(&mut self) {
+        self.fragments.clear();
+        self.record_start_offset = None;
         self.skipping = true;
     }
 
@@ -153,11 +153,11 @@ impl Pages {
         let is_first = matches!(kind & TYPE_MASK, 1 | 2);
         if is_first {
             self.skipping = false;
-            if let Some(begun) = self.begun.replace(from) {
-                each(incomplete(begun, from));
+            if let Some(record_start_offset) = self.record_start_offset.replace(from) {
+                each(incomplete(record_start_offset, from));
             }
-            self.parts.clear();
-        } else if self.begun.is_none() {
+            self.fragments.clear();
+        } else if self.record_start_offset.is_none() {
             if !self.skipping {
                 each(incomplete(from, to));
             }
@@ -165,26 +165,26 @@ impl Pages {
             return;
         }
         if matches!(kind & TYPE_MASK, 2 | 3) {
-            self.parts.extend_from_slice(data);
+            self.fragments.extend_from_slice(data);
             return;
         }
-        let begun = self.begun.take().unwrap_or(from);
-        let whole = match self.parts.is_empty() {
+        let record_start_offset = self.record_start_offset.take().unwrap_or(from);
+        let whole = match self.fragments.is_empty() {
             true => data,
             false => {
-                self.parts.extend_from_slice(data);
-                &self.parts
+                self.fragments.extend_from_slice(data);
+                &self.fragments
             }
         };
         match uncompressed(kind, whole, &mut self.plain) {
             Some(record) => each(Item::Record(record)),
             None => each(Item::Damage(PageDamage {
-                from: begun,
+                from: record_start_offset,
                 to,
                 fault: PageFault::Compression,
             })),
         }
-        self.parts.clear();
+        self.fragments.clear();
     }
 }
 

@@ -1,4 +1,4 @@
-//! Decodes one Prometheus log record into series, samples, histograms and exemplars.
+//! Decodes one Prometheus WAL record into series, samples, histograms and exemplars.
 
 use super::bytes::Bytes;
 use super::histogram::take_histogram;
@@ -25,11 +25,11 @@ pub struct Sample {
     pub timestamp_ms: i64,
     /// The sample's start timestamp, if known.
     pub start_ms: Option<i64>,
-    /// The sample's value, bit for bit as logged.
+    /// The sample's value, bit for bit as stored.
     pub value: f64,
 }
 
-/// The kind of a Prometheus log record.
+/// The kind of a Prometheus WAL record.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Kind {
     /// Labels of series.
@@ -63,8 +63,8 @@ pub fn read(record: &[u8], visitor: &mut dyn Visitor) -> Result<Kind, RecordFaul
     let kind = kind_of(number).ok_or(RecordFault::Unknown(number))?;
     let done = match number {
         1 => series(&mut bytes, visitor),
-        2 | 4 | 7..=10 => old_form(&mut bytes, number, visitor),
-        11..=13 => new_form(&mut bytes, number, visitor),
+        2 | 4 | 7..=10 => read_samples_v1(&mut bytes, number, visitor),
+        11..=13 => read_samples_v2(&mut bytes, number, visitor),
         _ => Some(()),
     };
     done.map(|()| kind).ok_or(RecordFault::Malformed)
@@ -99,7 +99,7 @@ fn series(bytes: &mut Bytes<'_>, visitor: &mut dyn Visitor) -> Option<()> {
 
 /// Reads samples whose series reference and timestamp are stored as differences from those at the
 /// start of the record.
-fn old_form(bytes: &mut Bytes<'_>, kind: u8, visitor: &mut dyn Visitor) -> Option<()> {
+fn read_samples_v1(bytes: &mut Bytes<'_>, kind: u8, visitor: &mut dyn Visitor) -> Option<()> {
     if bytes.is_empty() {
         return Some(());
     }
@@ -108,7 +108,7 @@ fn old_form(bytes: &mut Bytes<'_>, kind: u8, visitor: &mut dyn Visitor) -> Optio
     while !bytes.is_empty() {
         let number = first_number.wrapping_add_signed(bytes.signed()?);
         let timestamp_ms = first_ms.wrapping_add(bytes.signed()?);
-        let at = At {
+        let at = SampleHeader {
             number,
             timestamp_ms,
             start_ms: None,
@@ -120,7 +120,7 @@ fn old_form(bytes: &mut Bytes<'_>, kind: u8, visitor: &mut dyn Visitor) -> Optio
 
 /// Reads samples whose series reference is stored as a difference from the previous sample's, and
 /// whose timestamp as a difference from the first sample's.
-fn new_form(bytes: &mut Bytes<'_>, kind: u8, visitor: &mut dyn Visitor) -> Option<()> {
+fn read_samples_v2(bytes: &mut Bytes<'_>, kind: u8, visitor: &mut dyn Visitor) -> Option<()> {
     if bytes.is_empty() {
         return Some(());
     }
@@ -130,7 +130,7 @@ fn new_form(bytes: &mut Bytes<'_>, kind: u8, visitor: &mut dyn Visitor) -> Optio
     let mut timestamp_ms = first_ms;
     let mut start_ms = first_start_ms;
     loop {
-        let at = At {
+        let at = SampleHeader {
             number,
             timestamp_ms,
             start_ms: (start_ms != 0).then_some(start_ms),
@@ -150,14 +150,19 @@ fn new_form(bytes: &mut Bytes<'_>, kind: u8, visitor: &mut dyn Visitor) -> Optio
 }
 
 #[derive(Clone, Copy)]
-struct At {
+struct SampleHeader {
     number: u64,
     timestamp_ms: i64,
     start_ms: Option<i64>,
 }
 
 /// Reads the value of one sample, exemplar or histogram.
-fn item(bytes: &mut Bytes<'_>, kind: u8, at: At, visitor: &mut dyn Visitor) -> Option<()> {
+fn item(
+    bytes: &mut Bytes<'_>,
+    kind: u8,
+    at: SampleHeader,
+    visitor: &mut dyn Visitor,
+) -> Option<()> {
     match kind {
         2 | 4 | 11 => {
             let sample = Sample {

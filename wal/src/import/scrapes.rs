@@ -1,4 +1,4 @@
-//! Groups the samples, histograms and exemplars of a Prometheus agent's log into scrapes.
+//! Groups the samples, histograms and exemplars of a Prometheus agent's WAL into scrapes.
 //!
 //! Samples of one `job` and `instance` that were appended together form a scrape. A series thus
 //! always belongs to one target, and sending each target in order keeps every series in order.
@@ -18,7 +18,7 @@ const BLOCK_SERIES_MAX: usize = 1_000;
 /// Counts of the data that an import read and skipped.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct Counts {
-    /// Series that the log declared.
+    /// Series that the WAL declared.
     pub series: u64,
     /// Float samples and histograms imported.
     pub samples: u64,
@@ -44,7 +44,7 @@ pub struct Counts {
 /// Unix epoch).
 pub type Since = Box<dyn Fn(&str, &str) -> i64>;
 
-/// Assembles scrapes from the records of a Prometheus agent's log.
+/// Assembles scrapes from the records of a Prometheus agent's WAL.
 pub struct Scrapes {
     since: Since,
     series: AHashMap<u64, Series>,
@@ -56,7 +56,7 @@ pub struct Scrapes {
     declared: Vec<(u64, usize, Vec<u8>)>,
     /// The number of sample records read so far. It identifies the current batch of samples that
     /// the agent appended together.
-    append: u64,
+    batch_number: u64,
     ready: VecDeque<Arc<Scrape>>,
     counts: Counts,
 }
@@ -70,7 +70,7 @@ struct Series {
 struct ImportedTarget {
     target: Arc<Target>,
     since_ms: i64,
-    pending: Pending,
+    pending: PendingScrape,
     /// The list of series of the target's last scrape, which the next scrape reuses if it has the
     /// same series.
     layout: Option<KnownLayout>,
@@ -85,12 +85,12 @@ struct KnownLayout {
 
 /// A scrape that may still get more samples.
 #[derive(Default)]
-struct Pending {
-    append: u64,
+struct PendingScrape {
+    batch_number: u64,
     timestamp_ms: i64,
-    /// Maps a series' reference number in the Prometheus log to the index of its sample in
+    /// Maps a series' reference number in the Prometheus WAL to the index of its sample in
     /// `values`.
-    places: AHashMap<u64, u32>,
+    sample_indices: AHashMap<u64, u32>,
     entries: Vec<(Arc<Block>, u32)>,
     values: Vec<f64>,
     sides: OptionalColumns,
@@ -106,16 +106,16 @@ impl Scrapes {
             by_name: AHashMap::new(),
             route: Route::new([]),
             declared: Vec::new(),
-            append: 0,
+            batch_number: 0,
             ready: VecDeque::new(),
             counts: Counts::default(),
         }
     }
 
-    /// Processes one record of the agent's log.
+    /// Processes one record of the agent's WAL.
     pub fn record(&mut self, bytes: &[u8]) {
         if record::kind(bytes) == Some(Kind::Samples) {
-            self.append += 1;
+            self.batch_number += 1;
         }
         match record::read(bytes, self) {
             Ok(_) => {}
@@ -195,7 +195,7 @@ impl Scrapes {
         self.targets.push(ImportedTarget {
             target: Target::new(index as u64 + 1, [].into()),
             since_ms: (self.since)(job, instance),
-            pending: Pending::default(),
+            pending: PendingScrape::default(),
             layout: None,
         });
         self.by_name.insert(name, index);
@@ -215,20 +215,22 @@ impl Scrapes {
             self.counts.without_series += 1;
             return None;
         };
-        let (index, block, entry) = (series.target, series.block.clone(), series.entry);
+        let index = series.target;
+        let block = series.block.clone();
+        let entry = series.entry;
         if timestamp_ms < self.targets[index].since_ms {
             self.counts.too_old += 1;
             return None;
         }
         let pending = &self.targets[index].pending;
-        let is_other_append = is_sample && pending.append != self.append;
-        if is_other_append || pending.places.contains_key(&number) {
+        let is_other_append = is_sample && pending.batch_number != self.batch_number;
+        if is_other_append || pending.sample_indices.contains_key(&number) {
             self.finish(index);
         }
         let pending = &mut self.targets[index].pending;
         if pending.values.is_empty() {
             pending.timestamp_ms = timestamp_ms;
-            pending.append = self.append;
+            pending.batch_number = self.batch_number;
         }
         let place = pending.values.len() as u32;
         if timestamp_ms != pending.timestamp_ms {
@@ -237,7 +239,7 @@ impl Scrapes {
                 timestamp_ms,
             });
         }
-        pending.places.insert(number, place);
+        pending.sample_indices.insert(number, place);
         pending.entries.push((block, entry));
         pending.values.push(value);
         self.counts.samples += 1;
@@ -378,7 +380,7 @@ impl Visitor for Scrapes {
             return;
         };
         let pending = &mut self.targets[series.target].pending;
-        let Some(place) = pending.places.get(&sample.number) else {
+        let Some(place) = pending.sample_indices.get(&sample.number) else {
             self.counts.without_sample += 1;
             return;
         };

@@ -9,7 +9,7 @@ use crate::segments::{OnDisk, SegmentInfo, start_of};
 use crate::tail::Entry;
 use std::sync::Arc;
 
-/// The upper bound on the `segment_bytes_max` option. It leaves room in the 32-bit offsets for one
+/// The upper bound on the `segment_bytes_max` option. It leaves space in the 32-bit offsets for one
 /// more scrape and the definitions, such as labels, that it refers to.
 const SEGMENT_BYTES_MAX: u32 = 2 << 30;
 /// Write buffers larger than this are not reused.
@@ -21,7 +21,7 @@ const MEMORY_ONLY_STEP: u32 = 16;
 impl ShardLog {
     /// Appends the scrape to the open segment if possible, and returns it with its position.
     pub(super) fn place_record(&mut self, scrape: Arc<Scrape>, now_ms: i64) -> Entry {
-        if self.memory_only.is_some() {
+        if self.memory_only_position.is_some() {
             return self.keep_in_memory(scrape);
         }
         let segment = self.open_segment(now_ms);
@@ -31,17 +31,19 @@ impl ShardLog {
         let keyframe_every = self.options.keyframe_every;
         let appended = open.append(&mut self.encoder, &scrape, keyframe_every);
         let end = open.end();
-        let (records, samples) = (open.index.records(), open.index.samples());
+        let records = open.index.records();
+        let samples = open.index.samples();
         let timestamp_ms_max = open.index.timestamp_ms_max();
-        let (running, fixed) = (open.running_bytes, open.fixed_bytes);
+        let running = open.incremental_bytes;
+        let fixed = open.fixed_bytes;
         let full = appended.is_none()
-            || open.is_mostly_past()
+            || open.has_mostly_removed_targets()
             || end >= self.options.segment_bytes_max.min(SEGMENT_BYTES_MAX)
             || (end >= self.options.segment_bytes_min
                 && running >= fixed * u64::from(self.options.definition_ratio))
             // Size limits are enforced by deleting whole segments, so several segments must fit
             // within the smallest limit.
-            || (u64::from(end) >= self.capped.segment_bytes(self.quota.writers)
+            || (u64::from(end) >= self.endpoint_caps.segment_bytes(self.quota.writers)
                 && running >= fixed);
         self.segments.update(segment, |info| {
             info.bytes = end;
@@ -58,7 +60,7 @@ impl ShardLog {
             // between two segments.
             self.enter_memory_only();
             let entry = self.keep_in_memory(scrape);
-            self.memory_only = None;
+            self.memory_only_position = None;
             return entry;
         };
         self.stats.keyframes += u64::from(appended.keyframe);
@@ -85,7 +87,7 @@ impl ShardLog {
             replaces: self.replaces.map(|(replaced, _)| replaced),
             map_bytes: 0,
         };
-        let open = SegmentWriter::new(header, self.buffer(), self.records_before);
+        let open = SegmentWriter::new(header, self.buffer(), self.previous_segment_records);
         self.outbox.push_back(Write::Create { segment });
         self.tail.forget_layouts();
         self.stats.segments_created += 1;
@@ -107,8 +109,8 @@ impl ShardLog {
     }
 
     pub(super) fn enter_memory_only(&mut self) {
-        if self.memory_only.is_none() {
-            self.memory_only = Some(start_of(self.next_segment));
+        if self.memory_only_position.is_none() {
+            self.memory_only_position = Some(start_of(self.next_segment));
             self.next_segment += 1;
         }
     }
@@ -123,7 +125,7 @@ impl ShardLog {
                 start_of(self.next_segment - 1)
             }
         };
-        self.memory_only = Some(end);
+        self.memory_only_position = Some(end);
         Entry {
             position,
             end,
@@ -135,16 +137,16 @@ impl ShardLog {
     /// Records already written can still be read from disk, those that could not be written count
     /// as lost, and those being written are kept. Written records are also evicted by age, so that
     /// a receiver's outage costs no memory.
-    pub(super) fn bound_tail(&mut self, now_ms: i64) {
+    pub(super) fn evict_from_tail(&mut self, now_ms: i64) {
         let oldest_ms = now_ms.saturating_sub(self.options.tail_age_ms_max);
         while self.tail.len() > 1 {
             let Some(front) = self.tail.front() else {
                 return;
             };
-            let is_over = self.is_tail_over();
+            let is_over = self.is_tail_over_limit();
             let is_old = front.scrape.timestamp_ms < oldest_ms
                 && self.tail.bytes() > self.options.tail_bytes_min;
-            match self.segments.holds(front.end) {
+            match self.segments.disk_status(front.end) {
                 _ if !is_over && !is_old => return,
                 OnDisk::No if !is_over => return,
                 OnDisk::NotYet => return,
@@ -171,16 +173,18 @@ impl ShardLog {
         }
     }
 
-    /// While the disk fails, a log may also use the memory that the other logs leave.
-    fn is_tail_over(&self) -> bool {
-        let (bytes, bytes_max) = (self.tail.bytes(), self.options.tail_bytes_max);
+    /// While the disk fails, a WAL may also use the memory that the other WALs do not use.
+    fn is_tail_over_limit(&self) -> bool {
+        let bytes = self.tail.bytes();
+        let bytes_max = self.options.tail_bytes_max;
         let all_max = bytes_max.saturating_mul(self.quota.writers);
         let may_borrow = self.suspended() && self.quota.total(Measure::Unwritten, bytes) <= all_max;
         bytes > bytes_max && !may_borrow
     }
 
-    /// Sets whether neighbours in later records share an explicit timestamp. At first they do not,
-    /// because `f3ba5ddf` could not adopt such a log.
+    /// Sets whether consecutive samples in later records may share one explicit timestamp (record
+    /// version 3). It is off at first, because releases up to commit `f3ba5ddf` could not adopt
+    /// such a WAL.
     #[doc(hidden)]
     pub fn share_timestamps(&mut self, shares: bool) {
         self.encoder.share_timestamps(shares);
@@ -198,7 +202,7 @@ impl ShardLog {
         match self.buffers.pop() {
             Some(buffer) => buffer,
             None => {
-                let bytes = self.write_bytes_before + self.write_bytes_before / 2;
+                let bytes = self.last_write_bytes + self.last_write_bytes / 2;
                 Vec::with_capacity(bytes.min(BUFFER_BYTES_MAX))
             }
         }
@@ -215,7 +219,7 @@ impl ShardLog {
         if open.pending_bytes() == 0 {
             return;
         }
-        self.write_bytes_before = open.pending_bytes();
+        self.last_write_bytes = open.pending_bytes();
         let (offset, bytes) = open.take(self.buffer());
         self.outbox_bytes += bytes.len() as u64;
         self.outbox.push_back(Write::Bytes {

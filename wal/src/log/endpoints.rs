@@ -18,7 +18,7 @@ const SEGMENTS_PER_CAP: u64 = 8;
 /// A segment is never closed below this size just to fit a size limit.
 const SEGMENT_BYTES_MIN: u64 = 256 << 10;
 
-/// The limits on one endpoint's backlog in this log.
+/// The limits on one endpoint's backlog in this WAL.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct EndpointCap {
     /// The endpoint's identity.
@@ -87,7 +87,7 @@ pub struct Loss {
 pub(super) struct EndpointCaps {
     all: Vec<CappedEndpoint>,
     losses: Vec<Loss>,
-    /// The smallest of these size limits and that of the whole log.
+    /// The smallest of these size limits and that of the whole WAL.
     smallest_bytes: Option<u64>,
 }
 
@@ -99,7 +99,7 @@ struct CappedEndpoint {
 }
 
 impl EndpointCaps {
-    /// Creates the initial state: no endpoint has limits of its own, and only the whole log's size
+    /// Creates the initial state: no endpoint has limits of its own, and only the whole WAL's size
     /// limit applies.
     pub(super) fn none(retention_bytes_max: Option<u64>) -> Self {
         Self {
@@ -110,7 +110,7 @@ impl EndpointCaps {
     }
 
     /// The size from which a segment may be closed early, so that several segments of each of
-    /// `writers` logs fit within the smallest size limit.
+    /// `writers` WALs fit within the smallest size limit.
     pub(super) fn segment_bytes(&self, writers: u64) -> u64 {
         self.smallest_bytes.map_or(u64::MAX, |max| {
             (max / writers / SEGMENTS_PER_CAP).max(SEGMENT_BYTES_MIN)
@@ -121,10 +121,10 @@ impl EndpointCaps {
 impl ShardLog {
     /// Replaces the size and age limits of all endpoints' backlogs.
     pub fn set_endpoint_caps(&mut self, caps: Vec<EndpointCap>) {
-        let mut before = std::mem::take(&mut self.capped.all);
+        let mut before = std::mem::take(&mut self.endpoint_caps.all);
         let all = caps.into_iter().map(|cap| {
-            let is_same = |one: &CappedEndpoint| {
-                one.cap.endpoint == cap.endpoint && one.cap.former == cap.former
+            let is_same = |endpoint: &CappedEndpoint| {
+                endpoint.cap.endpoint == cap.endpoint && endpoint.cap.former == cap.former
             };
             let samples = match before.iter().position(is_same) {
                 Some(index) => before.swap_remove(index).samples,
@@ -132,22 +132,26 @@ impl ShardLog {
             };
             CappedEndpoint { cap, samples }
         });
-        self.capped.all = all.collect();
-        let caps = self.capped.all.iter().filter_map(|one| one.cap.bytes_max);
-        self.capped.smallest_bytes = caps.chain(self.options.retention_bytes_max).min();
+        self.endpoint_caps.all = all.collect();
+        let caps = self
+            .endpoint_caps
+            .all
+            .iter()
+            .filter_map(|endpoint| endpoint.cap.bytes_max);
+        self.endpoint_caps.smallest_bytes = caps.chain(self.options.retention_bytes_max).min();
     }
 
     /// The next segment whose samples must be counted per endpoint, to enforce the endpoints' size
     /// limits. Pass the counts to `counted`, then call this again.
     pub fn uncounted(&self) -> Option<Uncounted> {
         let mut found: Option<Uncounted> = None;
-        let all = self.capped.all.iter();
-        for one in all.filter(|one| one.cap.bytes_max.is_some()) {
-            let Some(cursor) = self.cursors.get(&one.cap.endpoint) else {
+        let all = self.endpoint_caps.all.iter();
+        for endpoint in all.filter(|endpoint| endpoint.cap.bytes_max.is_some()) {
+            let Some(cursor) = self.cursors.get(&endpoint.cap.endpoint) else {
                 continue;
             };
-            let is_unknown = |info: &&SegmentInfo| !one.samples.contains_key(&info.segment);
-            let Some(info) = self.held_from(cursor.low_water).find(is_unknown) else {
+            let is_unknown = |info: &&SegmentInfo| !endpoint.samples.contains_key(&info.segment);
+            let Some(info) = self.segments_from(cursor.low_water).find(is_unknown) else {
                 continue;
             };
             let found = found.get_or_insert_with(|| Uncounted {
@@ -156,8 +160,8 @@ impl ShardLog {
                 endpoints: Vec::new(),
             });
             if found.segment == info.segment {
-                found.owners.push(self.owner(&one.cap));
-                found.endpoints.push(one.cap.endpoint.clone());
+                found.owners.push(self.owner(&endpoint.cap));
+                found.endpoints.push(endpoint.cap.endpoint.clone());
             }
         }
         found
@@ -167,9 +171,11 @@ impl ShardLog {
     /// order of `asked.owners`.
     pub fn counted(&mut self, asked: &Uncounted, samples: &[u64]) {
         for (endpoint, samples) in asked.endpoints.iter().zip(samples) {
-            let mut all = self.capped.all.iter_mut();
-            if let Some(one) = all.find(|one| one.cap.endpoint == *endpoint) {
-                one.samples.insert(asked.segment, *samples);
+            let mut all = self.endpoint_caps.all.iter_mut();
+            if let Some(capped_endpoint) =
+                all.find(|capped_endpoint| capped_endpoint.cap.endpoint == *endpoint)
+            {
+                capped_endpoint.samples.insert(asked.segment, *samples);
             }
         }
     }
@@ -179,30 +185,30 @@ impl ShardLog {
     /// them with `lost` before any file is deleted.
     pub fn cut(&mut self, now_ms: i64) -> Vec<Cut> {
         let mut cuts = Vec::new();
-        for one in &self.capped.all {
-            let Some(cursor) = self.cursors.get(&one.cap.endpoint) else {
+        for endpoint in &self.endpoint_caps.all {
+            let Some(cursor) = self.cursors.get(&endpoint.cap.endpoint) else {
                 continue;
             };
-            let mut bytes = self.bytes_from(one, cursor.low_water);
-            let bytes_max = one.cap.bytes_max.map(|max| {
+            let mut bytes = self.bytes_from(endpoint, cursor.low_water);
+            let bytes_max = endpoint.cap.bytes_max.map(|max| {
                 let sizes = self
-                    .held_from(cursor.low_water)
-                    .map(|info| (info.last_ms(), one.bytes_of(info)));
+                    .segments_from(cursor.low_water)
+                    .map(|info| (info.last_ms(), endpoint.bytes_of(info)));
                 self.quota
-                    .allowance(one.cap.measure(), (bytes, sizes.collect()), max)
+                    .allowance(endpoint.cap.measure(), bytes, sizes.collect(), max)
             });
-            for info in self.held_from(cursor.low_water) {
+            for info in self.segments_from(cursor.low_water) {
                 let is_over = bytes_max.is_some_and(|max| bytes > max);
                 let is_old = |max| now_ms.saturating_sub(info.last_ms()) > max;
                 let cap = match is_over {
                     true => Cap::EndpointBytes,
-                    false if one.cap.age_ms_max.is_some_and(is_old) => Cap::EndpointAge,
+                    false if endpoint.cap.age_ms_max.is_some_and(is_old) => Cap::EndpointAge,
                     false => break,
                 };
-                bytes -= one.bytes_of(info);
+                bytes -= endpoint.bytes_of(info);
                 let sent = cursor.highest_sent.max(cursor.low_water);
                 cuts.push(Cut {
-                    endpoint: one.cap.endpoint.clone(),
+                    endpoint: endpoint.cap.endpoint.clone(),
                     cap,
                     segment: info.segment,
                     from: match info.segment.cmp(&sent.segment) {
@@ -210,7 +216,7 @@ impl ShardLog {
                         Ordering::Equal => sent.offset,
                         Ordering::Greater => 0,
                     },
-                    owner: self.owner(&one.cap),
+                    owner: self.owner(&endpoint.cap),
                     samples_max: info.samples,
                 });
             }
@@ -219,16 +225,21 @@ impl ShardLog {
             let next = start_of(cut.segment + 1);
             self.cursors.advance(&cut.endpoint, next, next);
         }
-        for one in &mut self.capped.all {
-            let low_water = self.cursors.get(&one.cap.endpoint).map(|at| at.low_water);
-            one.samples = one.samples.split_off(&low_water.map_or(0, |at| at.segment));
+        for endpoint in &mut self.endpoint_caps.all {
+            let low_water = self
+                .cursors
+                .get(&endpoint.cap.endpoint)
+                .map(|at| at.low_water);
+            endpoint.samples = endpoint
+                .samples
+                .split_off(&low_water.map_or(0, |at| at.segment));
         }
         cuts
     }
 
     /// Records how many samples an endpoint lost by skipping the segment that `cut` describes.
     pub fn lost(&mut self, cut: &Cut, samples: u64) {
-        self.capped.losses.push(Loss {
+        self.endpoint_caps.losses.push(Loss {
             endpoint: cut.endpoint.clone(),
             cap: cut.cap,
             until: start_of(cut.segment + 1),
@@ -236,10 +247,10 @@ impl ShardLog {
         });
     }
 
-    /// Adds the `samples` of a cut that `lost` has announced before they were counted.
+    /// Adds the lost `samples` of a cut that was reported to `lost` before they had been counted.
     #[doc(hidden)]
     pub fn count_skipped(&mut self, cut: &Cut, samples: u64) {
-        self.capped.losses.push(Loss {
+        self.endpoint_caps.losses.push(Loss {
             endpoint: cut.endpoint.clone(),
             cap: cut.cap,
             until: Position::default(),
@@ -250,44 +261,45 @@ impl ShardLog {
     /// Returns the endpoints' sample losses since the last call, so that they can be passed to the
     /// endpoints' senders.
     pub fn take_losses(&mut self) -> Vec<Loss> {
-        std::mem::take(&mut self.capped.losses)
+        std::mem::take(&mut self.endpoint_caps.losses)
     }
 
     /// Appends to `uses` how close each endpoint's backlog is to its own size and age limits.
     pub(super) fn add_endpoint_uses(&self, now_ms: i64, uses: &mut Vec<CapUse>) {
-        for one in &self.capped.all {
-            let Some(cursor) = self.cursors.get(&one.cap.endpoint) else {
+        for endpoint in &self.endpoint_caps.all {
+            let Some(cursor) = self.cursors.get(&endpoint.cap.endpoint) else {
                 continue;
             };
             let mut add = |cap, used: f64, max: f64| {
                 uses.push(CapUse {
-                    endpoint: one.cap.endpoint.clone(),
+                    endpoint: endpoint.cap.endpoint.clone(),
                     cap,
                     ratio: used / max.max(1.0),
                 });
             };
-            if let Some(max) = one.cap.bytes_max {
-                let bytes =
-                    self.bytes_from(one, cursor.low_water) + self.quota.others(&one.cap.measure());
+            if let Some(max) = endpoint.cap.bytes_max {
+                let bytes = self.bytes_from(endpoint, cursor.low_water)
+                    + self.quota.others_bytes(&endpoint.cap.measure());
                 add(Cap::EndpointBytes, bytes as f64, max as f64);
             }
-            if let Some(max) = one.cap.age_ms_max {
-                let oldest = self.held_from(cursor.low_water).next();
+            if let Some(max) = endpoint.cap.age_ms_max {
+                let oldest = self.segments_from(cursor.low_water).next();
                 let age_ms = oldest.map_or(0, |info| now_ms.saturating_sub(info.last_ms()));
                 add(Cap::EndpointAge, age_ms.max(0) as f64, max as f64);
             }
         }
     }
 
-    /// The share of its own size limit that an endpoint's records from `from` on take.
+    /// The size of an endpoint's records from `from` on, as a fraction of the endpoint's own size
+    /// limit.
     pub(super) fn endpoint_bytes_ratio(&self, endpoint: &str, from: Position) -> Option<f64> {
-        let mut capped = self.capped.all.iter();
-        let one = capped.find(|one| *one.cap.endpoint == *endpoint)?;
-        Some(self.bytes_from(one, from) as f64 / one.cap.bytes_max?.max(1) as f64)
+        let mut capped = self.endpoint_caps.all.iter();
+        let endpoint = capped.find(|capped_endpoint| *capped_endpoint.cap.endpoint == *endpoint)?;
+        Some(self.bytes_from(endpoint, from) as f64 / endpoint.cap.bytes_max?.max(1) as f64)
     }
 
     /// The closed segments that have records from `low_water` on, oldest first.
-    fn held_from(&self, low_water: Position) -> impl Iterator<Item = &SegmentInfo> {
+    fn segments_from(&self, low_water: Position) -> impl Iterator<Item = &SegmentInfo> {
         self.segments
             .iter_from(low_water.segment)
             .take_while(|info| info.settled && !info.open)
@@ -296,11 +308,11 @@ impl ShardLog {
             })
     }
 
-    fn bytes_from(&self, one: &CappedEndpoint, low_water: Position) -> u64 {
-        match one.cap.bytes_max {
+    fn bytes_from(&self, endpoint: &CappedEndpoint, low_water: Position) -> u64 {
+        match endpoint.cap.bytes_max {
             Some(_) => self
-                .held_from(low_water)
-                .map(|info| one.bytes_of(info))
+                .segments_from(low_water)
+                .map(|info| endpoint.bytes_of(info))
                 .sum(),
             None => 0,
         }

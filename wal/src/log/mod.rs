@@ -1,4 +1,4 @@
-//! The live write-ahead log of a shard: encodes scrapes, keeps the newest in memory, and queues
+//! The live WAL of a shard: encodes scrapes, keeps the newest in memory, and queues
 //! file writes. It does no I/O itself; a separate task, the driver, performs the writes.
 //!
 //! A shard holds it as `Rc<RefCell<ShardLog>>`. The scraper appends, the driver calls `take_writes`
@@ -7,10 +7,10 @@
 use crate::cursor::CursorSet;
 use crate::definition::Id;
 use crate::error::{Damage, WriteFailure};
-use crate::moved::Rewrite;
 use crate::pool::ScrapePool;
 use crate::quota::{Measure, Quota};
 use crate::recovery::Recovered;
+use crate::rewrites::Rewrite;
 use crate::scrape::{Position, Scrape};
 use crate::segment::header::Replaced;
 use crate::segment::writer::{Encoder, SegmentWriter};
@@ -32,7 +32,7 @@ mod vanished;
 pub use endpoints::{Cut, EndpointCap, Loss, Uncounted};
 pub use options::{LogOptions, Write};
 
-/// The live log of one shard.
+/// The live WAL of one shard.
 #[derive(Debug)]
 pub struct ShardLog {
     options: LogOptions,
@@ -42,14 +42,14 @@ pub struct ShardLog {
     next_segment: u64,
     /// While writing is suspended after a disk failure and records are kept only in memory, the
     /// position that the next record gets.
-    memory_only: Option<Position>,
+    memory_only_position: Option<Position>,
     /// While writing is suspended after a disk failure, the position from which records must be
     /// written again when it resumes.
     rewrite_from: Option<Position>,
-    /// See `set_stalled`.
+    /// Whether the disk has been unresponsive for a long time. See `set_stalled`.
     is_stalled: bool,
     /// The range of old positions whose records were written again after a disk failure, and the
-    /// end position of the new copies. New segment headers record the range until the log is synced
+    /// end position of the new copies. New segment headers record the range until the WAL is synced
     /// up to that end.
     replaces: Option<(Replaced, Position)>,
     /// The size of the pending writes just after writing resumed following a disk failure. It is
@@ -59,15 +59,16 @@ pub struct ShardLog {
     outbox_bytes: u64,
     /// The end position and size of each write that was handed to the I/O task and that the task
     /// has not yet reported as done.
-    taken: VecDeque<(Position, u64)>,
-    taken_bytes: u64,
+    in_flight_writes: VecDeque<(Position, u64)>,
+    in_flight_bytes: u64,
     tail: Tail,
     segments: Segments,
     cursors: CursorSet,
     low_water: Position,
-    /// See `keep_from`.
+    /// Records from this position on are kept for a reader that has no cursor. See `keep_from`.
     kept_from: Option<Position>,
-    /// See `keep_unread_from`.
+    /// Records from this position on stay in memory for a reader that has no cursor. See
+    /// `keep_unread_from`.
     unread_from: Option<Position>,
     written: Position,
     synced: Position,
@@ -75,46 +76,46 @@ pub struct ShardLog {
     /// Write buffers for reuse.
     buffers: Vec<Vec<u8>>,
     /// The size of the last write.
-    write_bytes_before: usize,
+    last_write_bytes: usize,
     /// The number of records in the previous segment.
-    records_before: u64,
+    previous_segment_records: u64,
     /// The state of the search for segments that can be rewritten without the records already sent.
     thinning_search: thin::ThinningSearch,
     /// The size and age limits of individual endpoints' backlogs.
-    capped: endpoints::EndpointCaps,
+    endpoint_caps: endpoints::EndpointCaps,
     pub(crate) quota: Quota,
 }
 
 /// How many write buffers are kept.
-const BUFFERS_KEPT: usize = 4;
-/// After a failure, records are written again in steps of this size. If the disk has room for only
+const SPARE_BUFFERS_MAX: usize = 4;
+/// After a failure, records are written again in steps of this size. If the disk has space for only
 /// some of them, those are kept.
 const REWRITE_STEP_BYTES: usize = 256 << 10;
 
 impl ShardLog {
-    /// Creates a log whose first segment is `next_segment`. Get that number from
+    /// Creates a WAL whose first segment is `next_segment`. Get that number from
     /// `recovery::next_segment`, so that nothing is appended to a previous run's segment. Older
     /// segments are added later by `adopt`.
     pub fn new(options: LogOptions, next_segment: u64) -> Self {
         let start = start_of(next_segment);
         let capped = endpoints::EndpointCaps::none(options.retention_bytes_max);
         Self {
-            capped,
+            endpoint_caps: capped,
             quota: Quota::default(),
             options,
             encoder: Encoder::new(),
             pool: Rc::default(),
             open: None,
             next_segment,
-            memory_only: None,
+            memory_only_position: None,
             rewrite_from: None,
             is_stalled: false,
             replaces: None,
             rewriting_bytes: 0,
             outbox: VecDeque::new(),
             outbox_bytes: 0,
-            taken: VecDeque::new(),
-            taken_bytes: 0,
+            in_flight_writes: VecDeque::new(),
+            in_flight_bytes: 0,
             tail: Tail::new(start),
             segments: Segments::unknown_below(next_segment),
             cursors: CursorSet::default(),
@@ -125,8 +126,8 @@ impl ShardLog {
             synced: start,
             stats: LogStats::default(),
             buffers: Vec::new(),
-            write_bytes_before: 0,
-            records_before: 0,
+            last_write_bytes: 0,
+            previous_segment_records: 0,
             thinning_search: thin::ThinningSearch::default(),
         }
     }
@@ -181,16 +182,16 @@ impl ShardLog {
         self.stats.records += 1;
         self.stats.samples +=
             u64::from(scrape.layout.len) + u64::from(crate::codec::record::stale_count(&scrape));
-        let bytes = self.pending_bytes() + self.taken_bytes;
+        let bytes = self.pending_bytes() + self.in_flight_bytes;
         let is_slow = bytes > self.options.pending_bytes_max.max(2 * self.rewriting_bytes);
-        if self.memory_only.is_none() && is_slow {
+        if self.memory_only_position.is_none() && is_slow {
             self.write_failed(WriteFailure::Slow);
         }
         self.stats.records_not_durable += u64::from(self.is_stalled && !self.suspended());
         let entry = self.place_record(scrape, now_ms);
         let position = entry.position;
         self.tail.push(entry);
-        self.bound_tail(now_ms);
+        self.evict_from_tail(now_ms);
         position
     }
 
@@ -213,10 +214,10 @@ impl ShardLog {
         disk.map_or(self.tail.start(), |begin| begin.min(self.tail.start()))
     }
 
-    /// The end of the log: after every existing record, and at or before the next record to be
+    /// The end of the WAL: after every existing record, and at or before the next record to be
     /// appended.
     pub fn end(&self) -> Position {
-        match (&self.open, self.memory_only) {
+        match (&self.open, self.memory_only_position) {
             (Some(open), _) => Position::new(open.segment, open.end()),
             (None, Some(next)) => next,
             (None, None) => start_of(self.next_segment),
@@ -254,17 +255,17 @@ impl ShardLog {
         &self.segments
     }
 
-    /// The endpoints' cursors. The task that writes the log's files also saves them.
+    /// The endpoints' cursors. The task that writes the WAL's files also saves them.
     pub fn cursors(&self) -> &CursorSet {
         &self.cursors
     }
 
-    /// Mutable access to the endpoints' cursors (positions in the log).
+    /// Mutable access to the endpoints' cursors (positions in the WAL).
     pub fn cursors_mut(&mut self) -> &mut CursorSet {
         &mut self.cursors
     }
 
-    // Methods for the driver, the task that performs the log's file writes.
+    // Methods for the driver, the task that performs the WAL's file writes.
 
     /// The number of encoded bytes that have not yet been handed to the I/O task by `take_writes`.
     pub fn pending_bytes(&self) -> u64 {
@@ -283,10 +284,10 @@ impl ShardLog {
         writes
     }
 
-    /// Takes back a buffer whose bytes have been written, so that the log can reuse it.
+    /// Takes back a buffer whose bytes have been written, so that the WAL can reuse it.
     pub fn give_back(&mut self, bytes: Vec<u8>) {
         let small = (1..=BUFFER_BYTES_MAX).contains(&bytes.capacity());
-        if small && self.buffers.len() < BUFFERS_KEPT {
+        if small && self.buffers.len() < SPARE_BUFFERS_MAX {
             self.buffers.push(bytes);
         }
     }
@@ -311,8 +312,8 @@ impl ShardLog {
             } = write
             {
                 let end = Position::new(*segment, offset + bytes.len() as u32);
-                self.taken.push_back((end, bytes.len() as u64));
-                self.taken_bytes += bytes.len() as u64;
+                self.in_flight_writes.push_back((end, bytes.len() as u64));
+                self.in_flight_bytes += bytes.len() as u64;
             }
         }
     }
@@ -320,14 +321,14 @@ impl ShardLog {
     /// Records that all bytes before `end` are written to the file (page cache), so they are
     /// readable and survive a process crash.
     pub fn written(&mut self, end: Position) {
-        while let Some((chunk_end, bytes)) = self.taken.front()
+        while let Some((chunk_end, bytes)) = self.in_flight_writes.front()
             && *chunk_end <= end
         {
-            self.taken_bytes -= bytes;
+            self.in_flight_bytes -= bytes;
             self.stats.written_bytes += bytes;
-            self.taken.pop_front();
+            self.in_flight_writes.pop_front();
         }
-        if self.taken.is_empty() {
+        if self.in_flight_writes.is_empty() {
             self.rewriting_bytes = 0;
         }
         if !self.options.hold_until_synced {
@@ -372,17 +373,17 @@ impl ShardLog {
         let fresh = fresh.take_while(|entry| entry.position < counted_from);
         self.stats.records_not_durable += fresh.count() as u64;
         self.rewrite_from = Some(self.rewrite_from.map_or(safe, |before| before.min(safe)));
-        self.segments.settle_all();
+        self.segments.close_all();
         self.open = None;
         self.outbox.clear();
         self.outbox_bytes = 0;
-        self.taken.clear();
-        self.taken_bytes = 0;
+        self.in_flight_writes.clear();
+        self.in_flight_bytes = 0;
         self.enter_memory_only();
     }
 
-    /// Notes whether the disk has not answered for long. That is reported as a failure, but the
-    /// segment goes on, because the disk may only be busy.
+    /// Records whether the disk has been unresponsive for a long time. That is reported as a
+    /// failure, but the segment stays open, because the disk may only be busy.
     #[doc(hidden)]
     pub fn set_stalled(&mut self, is_stalled: bool) {
         self.stats.failures_slow += u64::from(is_stalled && !self.is_stalled);
@@ -397,7 +398,7 @@ impl ShardLog {
 
     /// Whether writing is suspended after a disk failure: from `write_failed` until `resume`.
     pub fn suspended(&self) -> bool {
-        self.memory_only.is_some()
+        self.memory_only_position.is_some()
     }
 
     /// An estimate of the bytes that must be written again when writing resumes after a disk
@@ -412,7 +413,7 @@ impl ShardLog {
     /// in-memory records are at their size limit, this takes a few tenths of a second.
     pub fn resume(&mut self, now_ms: i64) {
         let to = self.end();
-        self.memory_only = None;
+        self.memory_only_position = None;
         self.quota.total(Measure::Unwritten, 0);
         let Some(from) = self.rewrite_from.take() else {
             return;
@@ -449,7 +450,7 @@ impl ShardLog {
         self.rewriting_bytes = self.pending_bytes();
         let end = self.end();
         self.replaces = Some((replaced, end));
-        self.cursors.follow(Rewrite {
+        self.cursors.apply_rewrite(Rewrite {
             from,
             to,
             records,
@@ -460,7 +461,7 @@ impl ShardLog {
     /// The current position of a record, which differs from `position` if the record was rewritten
     /// after a disk failure.
     pub fn place_of(&self, position: Position) -> Position {
-        self.cursors.place_of(position)
+        self.cursors.current_position(position)
     }
 
     /// Writes the open segment's index and closes the segment. At shutdown, call this and then
@@ -471,7 +472,7 @@ impl ShardLog {
         };
         let segment = open.segment;
         let data_end = open.end();
-        self.records_before = open.index.records();
+        self.previous_segment_records = open.index.records();
         open.finish(&mut self.encoder);
         let end = open.end();
         self.stats.overhead_bytes += u64::from(end - data_end);
@@ -503,7 +504,7 @@ impl ShardLog {
                 _ => None,
             })
         };
-        let taken = self.taken.back().map(|(end, _)| *end);
+        let taken = self.in_flight_writes.back().map(|(end, _)| *end);
         open.or_else(closed).or(taken).unwrap_or(self.written)
     }
 
@@ -512,7 +513,7 @@ impl ShardLog {
         self.synced
     }
 
-    /// The log's statistics since the process started.
+    /// The WAL's statistics since the process started.
     pub fn stats(&self) -> LogStats {
         LogStats {
             tail_records: self.tail.len() as u64,
@@ -523,7 +524,7 @@ impl ShardLog {
         }
     }
 
-    /// Continues the counters of the log that this one replaces.
+    /// Continues the counters of the WAL that this one replaces.
     #[doc(hidden)]
     pub fn continue_stats(&mut self, stats: LogStats) {
         self.stats = stats;

@@ -1,6 +1,6 @@
-//! Defines a log's limits, and the file operations that it queues for the task that does its I/O.
+//! Defines a WAL's limits, and the file operations that it queues for the task that does its I/O.
 
-/// Sizes and ages that bound a shard's log. All can be left at their defaults.
+/// Sizes and ages that bound a shard's WAL. All can be left at their defaults.
 #[derive(Debug, Clone)]
 pub struct LogOptions {
     /// A segment is closed when it reaches this size (bytes). Default 128 MiB, at most 2 GiB.
@@ -29,9 +29,9 @@ pub struct LogOptions {
     pub pending_bytes_max: u64,
     /// Keeps records in memory until they are synced, using up to twice the memory limit
     /// `tail_bytes_max`, so that they can be written again after a failed sync. Default true. Set
-    /// it to false if the log is never synced.
+    /// it to false if the WAL is never synced.
     pub hold_until_synced: bool,
-    /// The size limit of the log (bytes). Above it the oldest closed segments are deleted, even if
+    /// The size limit of the WAL (bytes). Above it the oldest closed segments are deleted, even if
     /// unsent. Default none.
     pub retention_bytes_max: Option<u64>,
     /// Closed segments older than this are deleted, even if unsent (milliseconds). Default none.
@@ -40,7 +40,7 @@ pub struct LogOptions {
     /// KiB.
     pub thin_bytes_min: u32,
     /// A random number, chosen per run, that salts the checksums so that text exposed by a target
-    /// cannot be mistaken for a log frame.
+    /// cannot be mistaken for a WAL frame.
     pub salt: u64,
 }
 
@@ -65,7 +65,7 @@ impl Default for LogOptions {
     }
 }
 
-/// A file operation that the log queues for the task that does its I/O.
+/// A file operation that the WAL queues for the task that does its I/O.
 #[derive(Debug, PartialEq, Eq)]
 pub enum Write {
     /// Create the file of this segment (it must not exist), then sync the directory.

@@ -1,5 +1,5 @@
-//! Frees what every reader has, applies the whole log's size and age limits, and reports how close
-//! each endpoint's backlog is to them.
+//! Frees the records that no reader needs any more, applies the whole WAL's size and age limits,
+//! and reports how close each endpoint's backlog is to them.
 
 use super::ShardLog;
 use crate::caps::{Cap, CapUse};
@@ -15,19 +15,17 @@ impl ShardLog {
         let read = self.unread_from.map_or(low_water, |at| at.min(low_water));
         self.tail.drop_before(read, &self.pool);
         let low_water = self.kept_from.map_or(low_water, |kept| kept.min(low_water));
-        self.cursors.forget_moves(low_water);
+        self.cursors.forget_rewrites(low_water);
         let deletions = self.segments.release(low_water);
         self.stats.segments_released += deletions.len() as u64;
         deletions
     }
 
-    /// How close each endpoint's backlog is to the whole log's size and age limits, and to the
+    /// How close each endpoint's backlog is to the whole WAL's size and age limits, and to the
     /// endpoint's own.
     pub fn cap_uses(&self, now_ms: i64) -> Vec<CapUse> {
-        let (bytes_max, age_ms_max) = (
-            self.options.retention_bytes_max,
-            self.options.retention_age_ms_max,
-        );
+        let bytes_max = self.options.retention_bytes_max;
+        let age_ms_max = self.options.retention_age_ms_max;
         let mut uses = Vec::new();
         self.add_endpoint_uses(now_ms, &mut uses);
         if bytes_max.is_none() && age_ms_max.is_none() {
@@ -90,35 +88,38 @@ impl ShardLog {
 
 #[doc(hidden)]
 impl ShardLog {
-    /// Makes the limits on disk space apply to all logs of `quota` together.
+    /// Makes the limits on disk space apply to all WALs of `quota` together.
     pub fn share_limits(&mut self, quota: Quota) {
         self.quota = quota;
     }
 
-    /// The ratio that `used` would have if the backlog began at `from`, and if all other logs that
-    /// get records had as large a one. It is no more than the true ratio.
+    /// Estimates `used.ratio` for a backlog that begins at `from`, assuming that every other live
+    /// WAL has an equally large backlog. The result never exceeds the actual ratio.
     pub fn cap_ratio_from(&self, used: &CapUse, from: Position, now_ms: i64) -> f64 {
-        let ((bytes, oldest_ms), writers) = (self.segments.held(from), self.quota.writers as f64);
+        let (bytes, oldest_ms) = self.segments.held(from);
+        let writers = self.quota.writers as f64;
         let ratio = match used.cap {
-            Cap::Bytes => (self.options.retention_bytes_max)
+            Cap::Bytes => self
+                .options
+                .retention_bytes_max
                 .map(|max| writers * bytes as f64 / max.max(1) as f64),
             Cap::Age => self.options.retention_age_ms_max.map(|max| {
                 oldest_ms.map_or(0, |ms| now_ms.saturating_sub(ms)) as f64 / max.max(1) as f64
             }),
-            Cap::EndpointBytes => {
-                (self.endpoint_bytes_ratio(&used.endpoint, from)).map(|ratio| writers * ratio)
-            }
+            Cap::EndpointBytes => self
+                .endpoint_bytes_ratio(&used.endpoint, from)
+                .map(|ratio| writers * ratio),
             Cap::EndpointAge => None,
         };
         ratio.map_or(used.ratio, |ratio| ratio.min(used.ratio))
     }
 
-    /// The limit on the size of those logs.
+    /// The size limit that applies to all WALs that share limits.
     pub fn retention_bytes(&self) -> Option<u64> {
         self.options.retention_bytes_max
     }
 
-    /// Replaces the size limit of a log that gets no more records.
+    /// Replaces the size limit of a WAL that gets no more records.
     #[doc(hidden)]
     pub fn set_retention_bytes(&mut self, bytes_max: u64) {
         self.options.retention_bytes_max = Some(bytes_max);
@@ -130,14 +131,15 @@ impl ShardLog {
         self.kept_from = from.map(|from| self.place_of(from));
     }
 
-    /// The position before which neither an endpoint nor that reader needs a record. `None` until
-    /// the endpoints are configured.
+    /// The position before which no record is needed, either by an endpoint or by the reader of
+    /// `keep_from`. `None` until the endpoints are configured.
     pub fn needed_from(&self) -> Option<Position> {
         let low_water = self.cursors.low_water(self.end())?;
         Some(self.kept_from.map_or(low_water, |kept| kept.min(low_water)))
     }
 
-    /// Keeps in memory what that reader has not read, because it may not be in a file yet.
+    /// Keeps records in memory from `from` on, for a reader without a cursor that has not read
+    /// them, because they may not be in a file yet.
     pub fn keep_unread_from(&mut self, from: Option<Position>) {
         self.unread_from = from.map(|from| self.place_of(from));
     }
@@ -145,6 +147,7 @@ impl ShardLog {
     /// Whether records from `from` on may have left memory and still be on their way to a file.
     /// `tail_after` passes over such records.
     pub fn awaits_write(&self, from: Position) -> bool {
-        from.max(self.written) < self.tail.start() && self.pending_bytes() + self.taken_bytes > 0
+        from.max(self.written) < self.tail.start()
+            && self.pending_bytes() + self.in_flight_bytes > 0
     }
 }

@@ -25,10 +25,10 @@ pub(super) struct ThinningSearch {
 /// endpoints that still need the segment and of their positions in it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 struct Observation {
-    waiting: u64,
+    waiters_hash: u64,
     /// Whether rewriting the segment was already tried while the same endpoints were waiting for
     /// it.
-    tried: bool,
+    was_tried: bool,
 }
 
 impl ShardLog {
@@ -77,14 +77,14 @@ impl ShardLog {
     pub fn hold_segment(&mut self, segment: u64) -> bool {
         let info = self.segments.iter_from(segment).next();
         let is_needed = info.is_some_and(|info| self.is_needed_whole(info));
-        !is_needed && self.segments.hold(segment)
+        !is_needed && self.segments.pin(segment)
     }
 
     /// Allows a segment to be deleted again after an attempt to rewrite it without the records
     /// already sent. If its file was replaced by a smaller one, `thinned` holds the new file's
     /// statistics.
     pub fn thinned(&mut self, thinned: Option<&Thinned>) {
-        self.segments.let_go();
+        self.segments.unpin();
         let Some(thinned) = thinned else {
             return;
         };
@@ -100,15 +100,17 @@ impl ShardLog {
     }
 
     fn examine(&mut self, info: &SegmentInfo, snapshot: &CursorSnapshot) -> Option<Thinnable> {
-        let (begin, end) = (start_of(info.segment), end_of(info));
-        let waiting = snapshot.waiting(begin, end)?;
+        let begin = start_of(info.segment);
+        let end = end_of(info);
+        let waiting = snapshot.waiters_hash(begin, end)?;
         let observation = Observation {
-            waiting,
-            tried: false,
+            waiters_hash: waiting,
+            was_tried: false,
         };
         let before = self.thinning_search.by_segment.get(&info.segment).copied();
         let is_due = before == Some(observation);
-        let was_tried = before.is_some_and(|before| before.tried && before.waiting == waiting);
+        let was_tried =
+            before.is_some_and(|before| before.was_tried && before.waiters_hash == waiting);
         // An endpoint that is being backfilled needs every record, even those addressed to others,
         // so none can be removed.
         if was_tried || (is_due && self.is_needed_whole(info)) {
@@ -116,7 +118,7 @@ impl ShardLog {
         }
         let tried = is_due;
         let observation = Observation {
-            tried,
+            was_tried: tried,
             ..observation
         };
         self.thinning_search
@@ -133,7 +135,7 @@ impl ShardLog {
     /// Whether a segment is closed, safely on disk, and large enough to be worth rewriting without
     /// the records already sent.
     fn is_closed(&self, info: &SegmentInfo) -> bool {
-        // Find the position up to which the log is safely on disk. Later records may still have to
+        // Find the position up to which the WAL is safely on disk. Later records may still have to
         // be written again after a disk failure.
         let safe = match self.options.hold_until_synced {
             true => self.synced,
@@ -148,7 +150,8 @@ impl ShardLog {
     /// Whether an endpoint that is being backfilled (sent older records, whatever endpoints they
     /// were for) still needs all records of a segment, or `keep_from` does.
     fn is_needed_whole(&self, info: &SegmentInfo) -> bool {
-        let (begin, end) = (start_of(info.segment), end_of(info));
+        let begin = start_of(info.segment);
+        let end = end_of(info);
         let mut backfills = self.cursors.backfills();
         self.kept_from.is_some_and(|from| from < end)
             || backfills.any(|(low_water, until)| low_water < end && until > begin)
@@ -165,7 +168,7 @@ impl ShardLog {
         // addressed to its previous names.
         let mut needed = waiting.clone();
         let mut former_done = Vec::new();
-        for (endpoint, former) in self.cursors.all_former() {
+        for (endpoint, former) in self.cursors.renames() {
             if waiting.contains(endpoint) {
                 needed.insert(former);
             } else if done.contains(endpoint) {
@@ -185,7 +188,7 @@ struct CursorSnapshot {
     /// of its endpoint's name, sorted.
     holding: Vec<(Position, u64)>,
     /// Element `n` is the sum of the endpoint name hashes of the first `n` cursors in `holding`.
-    sums: Vec<u64>,
+    hash_prefix_sums: Vec<u64>,
     /// The number of all cursors, including those that no longer keep segments from being deleted.
     count: usize,
 }
@@ -200,7 +203,7 @@ impl CursorSnapshot {
             sums.push(sums[at].wrapping_add(*name));
         }
         Self {
-            sums,
+            hash_prefix_sums: sums,
             count: cursors.iter().count(),
             holding,
         }
@@ -208,7 +211,7 @@ impl CursorSnapshot {
 
     /// A hash of the endpoints that need a segment and of their positions in it. `None` if no
     /// endpoint or every endpoint needs it.
-    fn waiting(&self, begin: Position, end: Position) -> Option<u64> {
+    fn waiters_hash(&self, begin: Position, end: Position) -> Option<u64> {
         let waiting = self.holding.partition_point(|(at, _)| *at < end);
         if waiting == 0 || waiting == self.count {
             return None;
@@ -218,7 +221,7 @@ impl CursorSnapshot {
         // For a cursor inside the segment, the hash includes its position. The hashes are summed,
         // so that their order does not matter.
         let inside = self.holding[before..waiting].iter().map(hash);
-        Some(inside.fold(self.sums[before], u64::wrapping_add))
+        Some(inside.fold(self.hash_prefix_sums[before], u64::wrapping_add))
     }
 }
 

@@ -11,8 +11,9 @@ use crate::tail::Entry;
 
 #[doc(hidden)]
 impl ShardLog {
-    /// Promises that each segment whose file is deleted from outside will be copied back, or
-    /// reported to `segment_vanished`. Readers then wait for it.
+    /// Declares that the caller watches for segment files deleted by other programs, and will
+    /// either restore each or report it to `segment_vanished`. Readers then wait for a missing
+    /// file.
     pub fn set_watched(&mut self) {
         self.segments.is_watched = true;
     }
@@ -63,7 +64,7 @@ impl ShardLog {
     /// The number of samples from `low_water` on that no file holds.
     pub fn unwritten_samples_from(&self, low_water: Position) -> u64 {
         let unsent = self.tail.iter_from(low_water);
-        let unwritten = unsent.filter(|entry| self.segments.holds(entry.end) != OnDisk::Yes);
+        let unwritten = unsent.filter(|entry| self.segments.disk_status(entry.end) != OnDisk::Yes);
         unwritten
             .map(|entry| u64::from(entry.scrape.layout.len) + u64::from(stale_count(&entry.scrape)))
             .sum()

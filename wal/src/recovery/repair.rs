@@ -1,10 +1,10 @@
-//! Repairs a log directory after a crash: truncates incomplete final writes, copies damaged bytes
+//! Repairs a WAL directory after a crash: truncates incomplete final writes, copies damaged bytes
 //! to a quarantine directory and deletes leftover temporary files.
 
-use crate::cursor::backlogs::Backlogs;
+use crate::cursor::backlogs::RecoveredBacklogs;
 use crate::error::{Damage, DamageKind, ReadError};
 use crate::format::{FRAMES_START, QUARANTINE_DIR, TRIAL_FILE};
-use crate::segment::file::{FrameError, SegmentFile, Window};
+use crate::segment::file::{FrameError, ReadBuffer, SegmentFile};
 use crate::segment::header::{file_name, is_thinned_name};
 use crate::segment::scan::scan;
 use crate::segments::SegmentInfo;
@@ -15,12 +15,12 @@ use std::path::{Path, PathBuf};
 /// The most bytes quarantined per damaged range.
 const QUARANTINE_BYTES_MAX: u32 = 16 << 20;
 
-/// The state of repairing one log directory. It collects the damage found and the repairs that
+/// The state of repairing one WAL directory. It collects the damage found and the repairs that
 /// failed.
 pub(super) struct Repair<'a> {
     pub(super) storage: &'a dyn Storage,
     pub(super) dir: &'a Path,
-    pub(super) backlogs: &'a mut Backlogs,
+    pub(super) backlogs: &'a mut RecoveredBacklogs,
     pub(super) changed: bool,
     pub(super) damage: &'a mut Vec<Damage>,
     pub(super) unrepaired: &'a mut Vec<ReadError>,
@@ -33,10 +33,10 @@ impl Repair<'_> {
         let entries = list(self.storage, self.dir)?;
         if entries.iter().any(|entry| entry.name == TRIAL_FILE) {
             let path = self.dir.join(TRIAL_FILE);
-            // The file may be gone already, because the running log tests the disk with a file of
+            // The file may be gone already, because the running WAL tests the disk with a file of
             // the same name and then deletes it.
             let removed = ignore_not_found(self.storage.remove(&path));
-            self.note("delete", &path, removed);
+            self.record_failure("delete", &path, removed);
         }
         Ok(())
     }
@@ -63,7 +63,7 @@ impl Repair<'_> {
             Err(FrameError::Damage(_)) if bytes < FRAMES_START => {
                 self.damage.push(whole(DamageKind::TornTail));
                 let removed = self.storage.remove(&path);
-                self.note("delete", &path, removed);
+                self.record_failure("delete", &path, removed);
                 return Ok(None);
             }
             Err(FrameError::Damage(kind)) => {
@@ -71,7 +71,7 @@ impl Repair<'_> {
                 let moved = self
                     .quarantine_dir()
                     .and_then(|dir| self.storage.rename(&path, &dir.join(file_name(segment))));
-                self.note("move to quarantine", &path, moved);
+                self.record_failure("move to quarantine", &path, moved);
                 return Ok(None);
             }
         };
@@ -84,14 +84,14 @@ impl Repair<'_> {
         if let Some(end) = end.filter(|end| *end < bytes) {
             if end <= FRAMES_START {
                 let removed = self.storage.remove(&path);
-                self.note("delete", &path, removed);
+                self.record_failure("delete", &path, removed);
                 return Ok(None);
             }
             // A file that was rewritten without the records already sent is never truncated. Its
             // obsolete records, from offset `end` on, are just not read.
             if !is_thinned {
                 let cut = self.storage.truncate(&path, u64::from(end));
-                self.note("truncate the rewritten records of", &path, cut);
+                self.record_failure("truncate the rewritten records of", &path, cut);
             }
             bytes = end;
         }
@@ -110,7 +110,7 @@ impl Repair<'_> {
             timestamp_ms_max: i64::MIN,
             created_ms: file.header.created_ms,
         };
-        let mut window = Window::new(64 << 10);
+        let mut window = ReadBuffer::new(64 << 10);
         if (end.is_none() || is_thinned)
             && let Some((index, data_end)) = file.index(&mut window)?
             && end.is_none_or(|end| end >= data_end)
@@ -131,7 +131,7 @@ impl Repair<'_> {
                 self.quarantine(&file, place)?;
             } else if place.kind == DamageKind::TornTail {
                 let cut = self.storage.truncate(&path, u64::from(place.from));
-                self.note("truncate the incomplete last write of", &path, cut);
+                self.record_failure("truncate the incomplete last write of", &path, cut);
                 info.bytes = place.from;
                 info.written = place.from;
             } else if place.kind != DamageKind::Version {
@@ -142,7 +142,8 @@ impl Repair<'_> {
         info.records = found.index.records();
         info.samples = found.index.samples();
         info.timestamp_ms_max = found.index.timestamp_ms_max();
-        (self.backlogs).add(&file, &found.index.finish(), found.data_end);
+        self.backlogs
+            .add(&file, &found.index.finish(), found.data_end);
         self.damage.extend(found.damage);
         Ok(Some(info))
     }
@@ -155,7 +156,7 @@ impl Repair<'_> {
         for entry in names.filter(|entry| is_thinned_name(&entry.name)) {
             let path = self.dir.join(&entry.name);
             let removed = self.storage.remove(&path);
-            self.note("delete", &path, removed);
+            self.record_failure("delete", &path, removed);
         }
         Ok(())
     }
@@ -171,7 +172,7 @@ impl Repair<'_> {
         let copied = self
             .quarantine_dir()
             .and_then(|_| self.storage.write_at(&path, 0, &bytes));
-        self.note("write", &path, copied);
+        self.record_failure("write", &path, copied);
         Ok(())
     }
 
@@ -182,7 +183,7 @@ impl Repair<'_> {
         Ok(quarantine)
     }
 
-    fn note(&mut self, verb: &'static str, path: &Path, done: io::Result<()>) {
+    fn record_failure(&mut self, verb: &'static str, path: &Path, done: io::Result<()>) {
         self.changed = true;
         if let Err(source) = done {
             self.unrepaired.push(ReadError::new(verb, path, source));

@@ -11,7 +11,7 @@ pub(crate) struct Cache<T> {
     young_bytes: usize,
     cap_bytes: usize,
     /// While this is set, nothing is dropped.
-    pub(super) is_held: bool,
+    pub(super) is_eviction_paused: bool,
 }
 
 impl<T: Clone> Cache<T> {
@@ -22,7 +22,7 @@ impl<T: Clone> Cache<T> {
             old: AHashMap::new(),
             young_bytes: 0,
             cap_bytes,
-            is_held: false,
+            is_eviction_paused: false,
         }
     }
 
@@ -36,7 +36,7 @@ impl<T: Clone> Cache<T> {
     }
 
     pub(crate) fn insert(&mut self, key: u32, value: T, bytes: usize) {
-        if self.young_bytes + bytes > self.cap_bytes && !self.is_held {
+        if self.young_bytes + bytes > self.cap_bytes && !self.is_eviction_paused {
             self.old = std::mem::take(&mut self.young);
             self.young_bytes = 0;
         }

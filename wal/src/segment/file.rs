@@ -2,7 +2,7 @@
 
 use super::header::{HeaderError, SegmentHeader, file_name, read_trailer};
 use super::index::Index;
-use super::map::{Map, ThinnedFile};
+use super::map::{OffsetMap, ThinnedFile};
 use crate::codec::definition::plain_payload;
 use crate::error::{DamageKind, ReadError};
 use crate::format::{FILE_BYTES_LIMIT, FRAME_ALIGN, FRAMES_START, Kind, TRAILER_FRAME_BYTES};
@@ -13,8 +13,8 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-/// A search for a frame that has to wait for the disk reports the damage so far if it is this long,
-/// because it begins anew otherwise.
+/// If the search for the next valid frame has to wait for the disk after this many bytes, it
+/// reports the damage so far. Otherwise it would restart from the beginning on each attempt.
 const SEARCHED_BYTES_MAX: u32 = 1 << 20;
 
 /// Why a frame was not read.
@@ -47,18 +47,18 @@ pub(crate) struct SegmentFile {
     seed: u32,
     /// If the segment was rewritten without the records already sent, the original byte ranges that
     /// its file still holds.
-    map: Option<Arc<Map>>,
+    map: Option<Arc<OffsetMap>>,
     /// Skips checksum verification, for fuzzing only.
     pub(crate) skips_checksums: bool,
 }
 
 /// A buffered part of a file. Its address and its offset are multiples of 16.
 #[derive(Debug)]
-pub(crate) struct Window {
+pub(crate) struct ReadBuffer {
     bytes: AlignedVec,
     start: u32,
     /// The read-ahead size in bytes.
-    ahead: usize,
+    read_ahead_bytes: usize,
 }
 
 impl SegmentFile {
@@ -96,7 +96,7 @@ impl SegmentFile {
         let (file, map) = match header.map_bytes {
             0 => (file, None),
             bytes => {
-                let map = Map::read(&*file, seed, bytes)
+                let map = OffsetMap::read(&*file, seed, bytes)
                     .map_err(|source| FrameError::Io(ReadError::new("read", &path, source)))?
                     .ok_or(DamageKind::SegmentHeader)?;
                 let map = Arc::new(map);
@@ -146,7 +146,7 @@ impl SegmentFile {
     /// Reads and verifies the frame at `offset`, which must end at or before `limit`.
     pub(crate) fn frame<'w>(
         &self,
-        window: &'w mut Window,
+        window: &'w mut ReadBuffer,
         offset: u32,
         limit: u32,
     ) -> Result<(FrameHeader, &'w [u8]), FrameError> {
@@ -170,7 +170,7 @@ impl SegmentFile {
     }
 
     /// The index of a closed segment and the offset where it begins, if the file ends with it.
-    pub(crate) fn index(&self, window: &mut Window) -> Result<Option<(Index, u32)>, ReadError> {
+    pub(crate) fn index(&self, window: &mut ReadBuffer) -> Result<Option<(Index, u32)>, ReadError> {
         let len = self.len()?;
         let trailer_start = len.saturating_sub(TRAILER_FRAME_BYTES);
         if trailer_start < FRAMES_START || !len.is_multiple_of(FRAME_ALIGN as u32) {
@@ -197,7 +197,7 @@ impl SegmentFile {
     /// The offset at which reading continues after damage at `offset`, if any frame follows.
     pub(crate) fn skip_damage(
         &self,
-        window: &mut Window,
+        window: &mut ReadBuffer,
         offset: u32,
         limit: u32,
         kind: DamageKind,
@@ -213,7 +213,7 @@ impl SegmentFile {
     /// The offset of the next valid frame at or after `from`.
     fn find_frame(
         &self,
-        window: &mut Window,
+        window: &mut ReadBuffer,
         from: u32,
         limit: u32,
     ) -> Result<Option<u32>, ReadError> {
@@ -250,7 +250,7 @@ impl SegmentFile {
     /// header.
     fn header_at(
         &self,
-        window: &mut Window,
+        window: &mut ReadBuffer,
         offset: u32,
         limit: u32,
     ) -> Result<Option<FrameHeader>, ReadError> {
@@ -262,7 +262,7 @@ impl SegmentFile {
     /// file.
     fn bytes<'w>(
         &self,
-        window: &'w mut Window,
+        window: &'w mut ReadBuffer,
         offset: u32,
         len: u32,
         limit: u32,
@@ -287,12 +287,12 @@ impl SegmentFile {
     }
 }
 
-impl Window {
+impl ReadBuffer {
     pub(crate) fn new(ahead: usize) -> Self {
         Self {
             bytes: AlignedVec::new(),
             start: 0,
-            ahead,
+            read_ahead_bytes: ahead,
         }
     }
 
@@ -304,7 +304,7 @@ impl Window {
 
     /// Like `clear`, and gives the memory back.
     pub(crate) fn free(&mut self) {
-        *self = Self::new(self.ahead);
+        *self = Self::new(self.read_ahead_bytes);
     }
 
     fn fill(
@@ -315,12 +315,13 @@ impl Window {
         limit: u32,
     ) -> io::Result<()> {
         let wanted = ((limit - offset) as usize)
-            .min(self.ahead)
+            .min(self.read_ahead_bytes)
             .max((end - offset) as usize);
         // The file may be shorter than `limit`, so do not allocate beyond its end.
-        let there = file.len()?.saturating_sub(u64::from(offset));
+        let available_bytes = file.len()?.saturating_sub(u64::from(offset));
         self.start = offset;
-        self.bytes.resize((wanted as u64).min(there) as usize, 0);
+        self.bytes
+            .resize((wanted as u64).min(available_bytes) as usize, 0);
         let got = read_full(file, u64::from(offset), &mut self.bytes);
         let got = got.inspect_err(|_| self.clear())?;
         self.bytes.resize(got, 0);

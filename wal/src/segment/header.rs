@@ -24,7 +24,7 @@ pub(crate) struct SegmentHeader {
     pub(crate) map_bytes: u32,
 }
 
-/// A range of the log whose records were rewritten to later segments.
+/// A range of the WAL whose records were rewritten to later segments.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Replaced {
     /// The start of the range.
@@ -41,7 +41,7 @@ pub(crate) enum HeaderError {
 }
 
 impl SegmentHeader {
-    /// A header without salt or creation time, for segments that are not part of a log, such as
+    /// A header without salt or creation time, for segments that are not part of a WAL, such as
     /// those that hand targets' series over to another node.
     pub(crate) fn plain(segment: u64) -> Self {
         Self {

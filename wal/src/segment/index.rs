@@ -9,9 +9,9 @@ use ringscrape_base::varint::put_varint;
 use std::collections::BTreeMap;
 
 /// The most records for which an index reserves memory in advance.
-const EXPECTED_MAX: u64 = 1 << 16;
-/// What a record usually takes in `PackedRecords`.
-const PACKED_BYTES: usize = 4;
+const RESERVED_RECORDS_MAX: u64 = 1 << 16;
+/// The typical size of one record's entry in `PackedRecords`.
+const TYPICAL_RECORD_BYTES: usize = 4;
 
 /// The index of a segment. All offsets are frame offsets, in ascending order.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -162,7 +162,7 @@ pub(crate) struct IndexBuilder {
     records: u64,
     samples: u64,
     /// The estimated number of records.
-    expected: usize,
+    expected_records: usize,
 }
 
 impl IndexBuilder {
@@ -178,16 +178,16 @@ impl IndexBuilder {
             timestamp_ms_max: i64::MIN,
             records: 0,
             samples: 0,
-            expected: 0,
+            expected_records: 0,
         }
     }
 
     /// Like `new`, with memory reserved for `expected` records.
     pub(crate) fn for_records(expected: u64) -> Self {
-        let expected = expected.min(EXPECTED_MAX) as usize;
+        let expected = expected.min(RESERVED_RECORDS_MAX) as usize;
         Self {
             keyframes: Vec::with_capacity(expected / 8),
-            expected,
+            expected_records: expected,
             ..Self::new()
         }
     }
@@ -255,9 +255,9 @@ impl IndexBuilder {
     }
 
     fn route(&mut self, offset: u32) -> &mut PackedRecords {
-        let expected = self.expected / (self.routes.len() + 1);
+        let expected = self.expected_records / (self.routes.len() + 1);
         self.routes.entry(offset).or_insert_with(|| PackedRecords {
-            bytes: Vec::with_capacity(expected * PACKED_BYTES),
+            bytes: Vec::with_capacity(expected * TYPICAL_RECORD_BYTES),
             ..PackedRecords::default()
         })
     }

@@ -10,7 +10,7 @@ use std::sync::Arc;
 const VALUE_BYTES: usize = size_of::<f64>();
 /// The most bytes that reading two packed values can touch. Each value's length is stored in 4
 /// bits, so it is at most 15.
-const PAIR_WINDOW: usize = 2 * 15 + VALUE_BYTES;
+const PAIR_READ_BYTES: usize = 2 * 15 + VALUE_BYTES;
 
 /// The base values from which a target's later records store their differences.
 #[derive(Debug)]
@@ -30,7 +30,7 @@ enum Series {
     Spans(Box<[Span]>),
 }
 
-/// Scratch buffers for unpacking keyframe values, shared by all targets of a log.
+/// Scratch buffers for unpacking keyframe values, shared by all targets of a WAL.
 #[derive(Debug, Default)]
 pub(super) struct Buffers {
     values: Vec<f64>,
@@ -123,12 +123,12 @@ fn unpack(packed: &[u8], values: &mut [f64]) {
     let lens = &packed[..values.len().div_ceil(2)];
     let mut bytes = &packed[values_start(values.len()) - VALUE_BYTES..];
     // The last values are read from a padded copy.
-    let last = &bytes[bytes.len().saturating_sub(PAIR_WINDOW)..];
-    let mut padded = [0; 2 * PAIR_WINDOW];
+    let last = &bytes[bytes.len().saturating_sub(PAIR_READ_BYTES)..];
+    let mut padded = [0; 2 * PAIR_READ_BYTES];
     padded[..last.len()].copy_from_slice(last);
     let mut next = |lens: u8| {
         // Read whole words, with no branch on the length and only one bounds check per pair.
-        let window: &[u8; PAIR_WINDOW] = bytes.first_chunk().unwrap_or_else(|| {
+        let window: &[u8; PAIR_READ_BYTES] = bytes.first_chunk().unwrap_or_else(|| {
             let rest = &padded[last.len() - bytes.len()..];
             rest.first_chunk().expect("BUG: the padding is too short")
         });

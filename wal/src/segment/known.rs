@@ -50,6 +50,7 @@ impl PreviousDefinitions {
 
     pub(crate) fn clear(&mut self) {
         // Replacing the maps also frees their memory.
-        (self.blocks, self.targets) = (AHashMap::new(), AHashMap::new());
+        self.blocks = AHashMap::new();
+        self.targets = AHashMap::new();
     }
 }

@@ -2,12 +2,12 @@
 //! labels) and keyframes (earlier records that its values are delta-encoded against).
 
 use super::cache::Cache;
-use super::file::{FrameError, SegmentFile, Window};
+use super::file::{FrameError, ReadBuffer, SegmentFile};
 use super::known::PreviousDefinitions;
 use crate::codec::archive::ArchivedRecordDisk;
 use crate::codec::definition::{plain_payload, read_block, read_layout, read_route, read_target};
 use crate::codec::mapping::{Span, map_base, spans_are_disjoint};
-use crate::codec::optional::read_sides;
+use crate::codec::optional::read_optional_columns;
 use crate::codec::record::access_record;
 use crate::definition::{Block, Layout, Route, Run, Target, next_id};
 use crate::error::DamageKind;
@@ -17,12 +17,12 @@ use rkyv::util::AlignedVec;
 use std::sync::Arc;
 
 /// The read-ahead size for the frames that define targets, series and sets of endpoints (bytes).
-const AHEAD_BYTES: usize = 16 << 10;
+const READ_AHEAD_BYTES: usize = 16 << 10;
 /// The cache of keyframes (the records that later values are delta-encoded against) gets the total
 /// cache size divided by this. It is small because a keyframe is cheap to reload. A somewhat larger
 /// one would not help: readers cycle through all targets, so a cache that holds only some of their
 /// keyframes gets no hits.
-const KEYFRAMES_PART: usize = 16;
+const KEYFRAME_CACHE_DIVISOR: usize = 16;
 
 /// A `Layout` (a scrape's list of series), with the derived data needed to decode and validate the
 /// records that use it.
@@ -38,7 +38,7 @@ struct LoadedLayout {
 }
 
 #[derive(Debug, Clone)]
-enum Loaded {
+enum LoadedDefinition {
     Target(Arc<Target>),
     Block(Arc<Block>),
     Layout(Arc<LoadedLayout>),
@@ -53,24 +53,24 @@ type Keyframe = (Arc<Scrape>, u32);
 /// one segment at a time.
 #[derive(Debug)]
 pub(crate) struct Loader {
-    cache: Cache<Loaded>,
+    cache: Cache<LoadedDefinition>,
     keyframes: Cache<Keyframe>,
     /// The targets and blocks of series that the previous segment defined. Equal ones in this
     /// segment keep their ids.
-    known: PreviousDefinitions,
-    window: Window,
+    previous_definitions: PreviousDefinitions,
+    window: ReadBuffer,
     scratch: AlignedVec,
 }
 
 impl Loader {
     /// Creates a loader that caches about `cache_bytes` of data at most.
     pub(crate) fn new(cache_bytes: usize) -> Self {
-        let keyframes_bytes = cache_bytes / KEYFRAMES_PART;
+        let keyframes_bytes = cache_bytes / KEYFRAME_CACHE_DIVISOR;
         Self {
             cache: Cache::new((cache_bytes - keyframes_bytes) / 2),
             keyframes: Cache::new(keyframes_bytes / 2),
-            known: PreviousDefinitions::default(),
-            window: Window::new(AHEAD_BYTES),
+            previous_definitions: PreviousDefinitions::default(),
+            window: ReadBuffer::new(READ_AHEAD_BYTES),
             scratch: AlignedVec::new(),
         }
     }
@@ -78,26 +78,26 @@ impl Loader {
     /// Switches to another segment. Targets and blocks of series that it defines again keep their
     /// in-memory ids.
     pub(crate) fn next_segment(&mut self) {
-        self.known.clear();
+        self.previous_definitions.clear();
         for loaded in self.cache.drain() {
             match loaded {
-                Loaded::Block(block) => self.known.add_block(block),
-                Loaded::Target(target) => self.known.add_target(target),
-                Loaded::Layout(_) | Loaded::Route(_) => {}
+                LoadedDefinition::Block(block) => self.previous_definitions.add_block(block),
+                LoadedDefinition::Target(target) => self.previous_definitions.add_target(target),
+                LoadedDefinition::Layout(_) | LoadedDefinition::Route(_) => {}
             }
         }
         self.keyframes.clear();
         self.window.clear();
     }
 
-    /// Keeps all definitions while a record waits for the disk. If it has more than the cache
-    /// holds, each attempt would otherwise begin anew.
-    pub(crate) fn hold(&mut self, is_held: bool) {
-        self.cache.is_held = is_held;
+    /// Pauses eviction while a record waits for the disk. Otherwise a record that refers to more
+    /// definitions than the cache holds would start over on each attempt.
+    pub(crate) fn pause_eviction(&mut self, is_held: bool) {
+        self.cache.is_eviction_paused = is_held;
     }
 
     pub(crate) fn clear(&mut self) {
-        self.known.clear();
+        self.previous_definitions.clear();
         self.cache.clear();
         self.keyframes.clear();
         self.window.free();
@@ -112,12 +112,13 @@ impl Loader {
         limit: u32,
     ) -> Result<Arc<Route>, FrameError> {
         match self.cache.get(offset) {
-            Some(Loaded::Route(route)) => return Ok(route),
+            Some(LoadedDefinition::Route(route)) => return Ok(route),
             Some(_) => return Err(DamageKind::Reference.into()),
             None => {}
         }
         let route = Arc::new(self.definition(file, Kind::Route, offset, limit, read_route)?);
-        self.cache.insert(offset, Loaded::Route(route.clone()), 128);
+        self.cache
+            .insert(offset, LoadedDefinition::Route(route.clone()), 128);
         Ok(route)
     }
 
@@ -129,19 +130,19 @@ impl Loader {
         limit: u32,
     ) -> Result<Arc<Target>, FrameError> {
         match self.cache.get(offset) {
-            Some(Loaded::Target(target)) => return Ok(target),
+            Some(LoadedDefinition::Target(target)) => return Ok(target),
             Some(_) => return Err(DamageKind::Reference.into()),
             None => {}
         }
         let target = self.definition(file, Kind::Target, offset, limit, read_target)?;
-        let target = self.known.target(target);
+        let target = self.previous_definitions.target(target);
         let text: usize = target
             .labels
             .iter()
             .map(|(n, v)| n.len() + v.len() + 64)
             .sum();
         self.cache
-            .insert(offset, Loaded::Target(target.clone()), 128 + text);
+            .insert(offset, LoadedDefinition::Target(target.clone()), 128 + text);
         Ok(target)
     }
 
@@ -180,7 +181,7 @@ impl Loader {
             return Err(DamageKind::Content.into());
         }
         let sides = match record.sides.as_ref() {
-            Some(sides) => Some(Box::new(read_sides(sides, layout.layout.len)?)),
+            Some(sides) => Some(Box::new(read_optional_columns(sides, layout.layout.len)?)),
             None => None,
         };
         let scrape = Arc::new(Scrape {
@@ -235,8 +236,8 @@ impl Loader {
         }
         // Read the keyframe into a separate buffer, because decoding it reads other frames into the
         // loader's own buffer, `self.window`.
-        let mut window = Window::new(AHEAD_BYTES);
-        let (header, payload) = referenced(file.frame(&mut window, offset, limit))?;
+        let mut window = ReadBuffer::new(READ_AHEAD_BYTES);
+        let (header, payload) = as_reference_damage(file.frame(&mut window, offset, limit))?;
         if header.kind != Kind::Record {
             return Err(DamageKind::Reference.into());
         }
@@ -256,7 +257,7 @@ impl Loader {
         limit: u32,
     ) -> Result<Arc<LoadedLayout>, FrameError> {
         match self.cache.get(offset) {
-            Some(Loaded::Layout(layout)) => return Ok(layout),
+            Some(LoadedDefinition::Layout(layout)) => return Ok(layout),
             Some(_) => return Err(DamageKind::Reference.into()),
             None => {}
         }
@@ -294,7 +295,7 @@ impl Loader {
             target_labels,
         });
         self.cache
-            .insert(offset, Loaded::Layout(loaded.clone()), bytes);
+            .insert(offset, LoadedDefinition::Layout(loaded.clone()), bytes);
         Ok(loaded)
     }
 
@@ -322,12 +323,12 @@ impl Loader {
         limit: u32,
     ) -> Result<Arc<Block>, FrameError> {
         match self.cache.get(offset) {
-            Some(Loaded::Block(block)) => return Ok(block),
+            Some(LoadedDefinition::Block(block)) => return Ok(block),
             Some(_) => return Err(DamageKind::Reference.into()),
             None => {}
         }
         let block = self.definition(file, Kind::Block, offset, limit, read_block)?;
-        let block = self.known.block(block);
+        let block = self.previous_definitions.block(block);
         let text: usize = block
             .families
             .iter()
@@ -335,7 +336,7 @@ impl Loader {
             .sum();
         let bytes = 256 + block.labels.memory_bytes() + text;
         self.cache
-            .insert(offset, Loaded::Block(block.clone()), bytes);
+            .insert(offset, LoadedDefinition::Block(block.clone()), bytes);
         Ok(block)
     }
 
@@ -347,7 +348,7 @@ impl Loader {
         limit: u32,
         read: impl FnOnce(&[u8]) -> Result<T, DamageKind>,
     ) -> Result<T, FrameError> {
-        let (header, payload) = referenced(file.frame(&mut self.window, offset, limit))?;
+        let (header, payload) = as_reference_damage(file.frame(&mut self.window, offset, limit))?;
         if header.kind != kind {
             return Err(DamageKind::Reference.into());
         }
@@ -373,7 +374,7 @@ fn labels_needed(run: &Run) -> usize {
 }
 
 /// Reports damage in a referenced frame as a broken reference.
-fn referenced<T>(result: Result<T, FrameError>) -> Result<T, FrameError> {
+fn as_reference_damage<T>(result: Result<T, FrameError>) -> Result<T, FrameError> {
     result.map_err(|fault| match fault {
         FrameError::Damage(DamageKind::Frame) => FrameError::Damage(DamageKind::Reference),
         other => other,

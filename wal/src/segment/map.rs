@@ -5,7 +5,7 @@
 //! without gaps. References between frames, and cursors, still use the original offsets. Removed
 //! ranges read as zeros, which are never a valid frame.
 
-use crate::codec::archive::{ArchivedMapDisk, MapDisk, access, archive_into};
+use crate::codec::archive::{ArchivedStoredRangeMap, StoredRangeMap, access, archive_into};
 use crate::codec::definition::{DefinitionEncoder, plain_payload};
 use crate::error::DamageKind;
 use crate::format::{FILE_BYTES_LIMIT, FRAME_ALIGN, FRAMES_START, Kind, VERSION};
@@ -17,21 +17,21 @@ use std::sync::Arc;
 
 /// The byte ranges of the original segment that the smaller file still holds, ascending.
 #[derive(Debug)]
-pub(crate) struct Map {
-    parts: Vec<Part>,
+pub(crate) struct OffsetMap {
+    parts: Vec<KeptRange>,
     /// The offset in the smaller file at which the last kept range ends.
     stored_bytes: u64,
 }
 
 /// A byte range of the original segment that was kept, and its offset in the smaller file.
 #[derive(Debug, Clone, Copy)]
-struct Part {
+struct KeptRange {
     from: u32,
     to: u32,
     at: u64,
 }
 
-impl Map {
+impl OffsetMap {
     /// Builds the map for byte ranges that are stored back to back from file offset `at`. Returns
     /// `None` if they are unaligned or out of order.
     fn new(parts: impl IntoIterator<Item = (u32, u32)>, mut at: u64) -> Option<Self> {
@@ -42,7 +42,7 @@ impl Map {
             if aligned != [true; 2] || from < before || to <= from || to > FILE_BYTES_LIMIT {
                 return None;
             }
-            list.push(Part { from, to, at });
+            list.push(KeptRange { from, to, at });
             at += u64::from(to - from);
             before = to;
         }
@@ -59,9 +59,9 @@ impl Map {
         seed: u32,
         map_bytes: u32,
     ) -> io::Result<Option<Self>> {
-        let there = file.len()?;
+        let file_bytes = file.len()?;
         let parts_at = parts_at(map_bytes);
-        if map_bytes < 2 * FRAME_ALIGN as u32 || parts_at > there {
+        if map_bytes < 2 * FRAME_ALIGN as u32 || parts_at > file_bytes {
             return Ok(None);
         }
         let mut bytes = AlignedVec::<16>::new();
@@ -73,7 +73,7 @@ impl Map {
                 && let Ok(disk) = decode(&bytes, seed)
                 && let Some(mut map) = Self::new(disk, parts_at)
             {
-                map.clip(there);
+                map.clip(file_bytes);
                 return Ok(Some(map));
             }
         }
@@ -81,13 +81,13 @@ impl Map {
     }
 
     /// Drops or shortens the ranges that extend beyond the file's actual length, `there`.
-    fn clip(&mut self, there: u64) {
-        self.parts.retain(|part| part.at < there);
+    fn clip(&mut self, file_bytes: u64) {
+        self.parts.retain(|part| part.at < file_bytes);
         if let Some(last) = self.parts.last_mut() {
-            let bytes = u64::from(last.to - last.from).min(there - last.at);
+            let bytes = u64::from(last.to - last.from).min(file_bytes - last.at);
             last.to = last.from + bytes as u32;
         }
-        self.stored_bytes = self.stored_bytes.min(there);
+        self.stored_bytes = self.stored_bytes.min(file_bytes);
     }
 
     /// The offset in the original segment at which the last range ends.
@@ -123,7 +123,7 @@ pub(crate) fn parts_at(map_bytes: u32) -> u64 {
 /// Encodes the frame that lists the kept byte ranges, `parts`. Returns `None` if it would be too
 /// large.
 pub(crate) fn encode(parts: &[(u32, u32)], seed: u32) -> Option<Vec<u8>> {
-    let disk = MapDisk {
+    let disk = StoredRangeMap {
         from: parts.iter().map(|part| part.0).collect(),
         to: parts.iter().map(|part| part.1).collect(),
     };
@@ -146,7 +146,7 @@ fn decode(frame: &[u8], seed: u32) -> Result<Vec<(u32, u32)>, DamageKind> {
     }
     let mut scratch = AlignedVec::new();
     let plain = plain_payload(header.flags, payload, &mut scratch)?;
-    let disk = access!(ArchivedMapDisk, plain)?;
+    let disk = access!(ArchivedStoredRangeMap, plain)?;
     if disk.from.len() != disk.to.len() {
         return Err(DamageKind::Content);
     }
@@ -161,11 +161,11 @@ fn decode(frame: &[u8], seed: u32) -> Result<Vec<(u32, u32)>, DamageKind> {
 #[derive(Debug)]
 pub(super) struct ThinnedFile {
     file: Box<dyn StorageFile>,
-    map: Arc<Map>,
+    map: Arc<OffsetMap>,
 }
 
 impl ThinnedFile {
-    pub(super) fn new(file: Box<dyn StorageFile>, map: Arc<Map>) -> Self {
+    pub(super) fn new(file: Box<dyn StorageFile>, map: Arc<OffsetMap>) -> Self {
         Self { file, map }
     }
 }
@@ -226,7 +226,7 @@ mod tests {
         let parts = [(128, 160), (4096, 4112), (4128, 9008)];
         let (bytes, map_bytes) = made(&parts);
         let stored_bytes = bytes.len() as u64;
-        let map = Map::read(&*file(bytes.clone()), SEED, map_bytes).unwrap();
+        let map = OffsetMap::read(&*file(bytes.clone()), SEED, map_bytes).unwrap();
         let map = Arc::new(map.unwrap());
         assert_eq!(map.stored_bytes(), stored_bytes);
         let thinned = ThinnedFile::new(file(bytes), map.clone());
@@ -252,7 +252,7 @@ mod tests {
     fn either_copy_of_the_map_will_do_and_a_short_file_has_less() {
         let (good, map_bytes) = made(&[(128, 160), (4096, 4112)]);
         let end = |bytes: Vec<u8>| {
-            let map = Map::read(&*file(bytes), SEED, map_bytes).unwrap();
+            let map = OffsetMap::read(&*file(bytes), SEED, map_bytes).unwrap();
             map.map(|map| map.end())
         };
         let frame = map_bytes as usize;
@@ -266,8 +266,8 @@ mod tests {
             }
         }
         for len in 0..good.len() {
-            let there = (len as u64).checked_sub(parts_at(map_bytes));
-            let expected = there.map(|bytes| match bytes {
+            let file_bytes = (len as u64).checked_sub(parts_at(map_bytes));
+            let expected = file_bytes.map(|bytes| match bytes {
                 0 => FRAMES_START,
                 1..=32 => 128 + bytes as u32,
                 _ => 4096 + (bytes as u32 - 32),
@@ -286,8 +286,8 @@ mod tests {
             &[(144, 176), (128, 144)],
             &[(128, u32::MAX - 15)],
         ] {
-            assert!(Map::new(bad.iter().copied(), 0).is_none(), "{bad:?}");
+            assert!(OffsetMap::new(bad.iter().copied(), 0).is_none(), "{bad:?}");
         }
-        assert!(Map::new([], 0).is_some());
+        assert!(OffsetMap::new([], 0).is_some());
     }
 }

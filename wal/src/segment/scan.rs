@@ -1,6 +1,6 @@
 //! Scans a segment frame by frame to rebuild its index and find its damage.
 
-use super::file::{FrameError, SegmentFile, Window};
+use super::file::{FrameError, ReadBuffer, SegmentFile};
 use super::index::IndexBuilder;
 use crate::codec::archive::ArchivedRecordDisk;
 use crate::codec::record::access_record;
@@ -8,7 +8,7 @@ use crate::error::{Damage, DamageKind, ReadError};
 use crate::format::{FRAMES_START, Kind};
 
 /// The read-ahead size.
-const AHEAD_BYTES: usize = 1 << 20;
+const READ_AHEAD_BYTES: usize = 1 << 20;
 
 /// The result of scanning a segment.
 #[derive(Debug)]
@@ -33,7 +33,7 @@ pub(crate) fn scan_each(
     each: &mut dyn FnMut(u32, u32, &ArchivedRecordDisk) -> Result<(), ReadError>,
 ) -> Result<Scan, ReadError> {
     let segment = file.header.segment;
-    let mut window = Window::new(AHEAD_BYTES);
+    let mut window = ReadBuffer::new(READ_AHEAD_BYTES);
     let mut found = Scan {
         index: IndexBuilder::new(),
         data_end: FRAMES_START,

@@ -37,9 +37,9 @@ impl Encoder {
         self.records.shares_timestamps = shares;
     }
 
-    /// Frees what only definitions and indexes need. Returns the size of its buffers.
+    /// Frees the buffers that are needed only for definitions and indexes, and returns their size.
     pub(crate) fn shrink(&mut self) -> usize {
-        // These have the size of the largest target, which may have gone or be scraped seldom.
+        // These buffers have grown to fit the largest target, which may be gone or rarely scraped.
         self.bases = Buffers::default();
         std::mem::replace(&mut self.definitions, DefinitionEncoder::new()).buffer_bytes()
     }
@@ -63,7 +63,7 @@ struct WrittenTarget {
 
 /// The location of an appended record in its segment.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) struct Appended {
+pub(crate) struct AppendedRecord {
     pub(crate) offset: u32,
     pub(crate) end: u32,
     pub(crate) keyframe: bool,
@@ -72,8 +72,9 @@ pub(crate) struct Appended {
     pub(crate) definition_bytes: u32,
 }
 
-/// A segment is not closed for fewer past targets than this, because they take little memory.
-const FORGOTTEN_MIN: usize = 10_000;
+/// A segment is closed early because of removed targets only if there are at least this many. Fewer
+/// take little memory.
+const REMOVED_TARGETS_MIN: usize = 10_000;
 
 /// The writer of the open segment. It holds the bytes not yet written, and the offsets of the
 /// targets, series and sets of endpoints already defined in the segment.
@@ -91,13 +92,13 @@ pub(crate) struct SegmentWriter {
     routes: AHashMap<Id, u32>,
     targets: AHashMap<Id, WrittenTarget>,
     /// How many of `targets` are no longer scraped.
-    forgotten: usize,
+    removed_targets: usize,
     pub(crate) index: IndexBuilder,
     /// The bytes that every segment must repeat: the definitions (such as labels), and each
     /// target's first record, which is stored in full.
     pub(crate) fixed_bytes: u64,
     /// The bytes of all records except each target's first one in the segment.
-    pub(crate) running_bytes: u64,
+    pub(crate) incremental_bytes: u64,
 }
 
 impl SegmentWriter {
@@ -117,10 +118,10 @@ impl SegmentWriter {
             layouts: AHashMap::new(),
             routes: AHashMap::new(),
             targets: AHashMap::new(),
-            forgotten: 0,
+            removed_targets: 0,
             index: IndexBuilder::for_records(records),
             fixed_bytes: 0,
-            running_bytes: 0,
+            incremental_bytes: 0,
         }
     }
 
@@ -156,25 +157,26 @@ impl SegmentWriter {
     /// Frees a target's keyframe, the values that its later records would be delta-encoded against.
     pub(crate) fn forget_target(&mut self, target_id: Id) {
         if let Some(state) = self.targets.get_mut(&target_id) {
-            self.forgotten += usize::from(state.keyframe.take().is_some());
+            self.removed_targets += usize::from(state.keyframe.take().is_some());
         }
     }
 
     /// Whether most of the segment's targets are no longer scraped. Their entries here and in the
     /// index are freed only when the segment is closed.
-    pub(crate) fn is_mostly_past(&self) -> bool {
-        self.forgotten >= FORGOTTEN_MIN && self.forgotten > self.targets.len() / 4 * 3
+    pub(crate) fn has_mostly_removed_targets(&self) -> bool {
+        self.removed_targets >= REMOVED_TARGETS_MIN
+            && self.removed_targets > self.targets.len() / 4 * 3
     }
 
     /// Appends a record, preceded by the definitions it needs (such as its target's labels) that
-    /// the segment lacks. Returns `None` if a frame is too large or the segment is full.
-    /// Definitions already appended then stay.
+    /// the segment does not have yet. Returns `None` if a frame is too large or the segment is
+    /// full. Definitions already appended then stay.
     pub(crate) fn append(
         &mut self,
         encoder: &mut Encoder,
         scrape: &Scrape,
         keyframe_every: u32,
-    ) -> Option<Appended> {
+    ) -> Option<AppendedRecord> {
         assert_eq!(
             scrape.values.len(),
             scrape.layout.len as usize,
@@ -232,9 +234,9 @@ impl SegmentWriter {
             self.fixed_bytes += u64::from(end - start);
         } else {
             self.fixed_bytes += u64::from(offset - start);
-            self.running_bytes += u64::from(end - offset);
+            self.incremental_bytes += u64::from(end - offset);
         }
-        Some(Appended {
+        Some(AppendedRecord {
             offset,
             end,
             keyframe,

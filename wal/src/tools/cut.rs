@@ -1,4 +1,4 @@
-//! Plans and performs the removal of old records from a log that no process has open.
+//! Plans and performs the removal of old records from a WAL that no process has open.
 //!
 //! Only whole segments are deleted. Older records in a remaining segment are skipped by moving the
 //! cursors past them.
@@ -17,7 +17,7 @@ use std::collections::BTreeMap;
 use std::io;
 use std::path::Path;
 
-/// The segments and records that `ringscrape wal cut` removes from one log directory.
+/// The segments and records that `ringscrape wal cut` removes from one WAL directory.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct CutPlan {
     /// The numbers and file sizes of the segments to delete.
@@ -39,7 +39,7 @@ impl CutPlan {
 
     fn record(&mut self, cursors: &CursorSet, head: &RecordHead) {
         self.removed.record(head);
-        if head.route.is_of_notes() {
+        if head.route.is_aggregation_notes() {
             return;
         }
         for endpoint in head.route.identities() {
@@ -116,7 +116,7 @@ pub fn plan_segment(storage: &dyn Storage, dir: &Path, segment: u64) -> Result<C
 }
 
 /// Applies a plan. Cursors are saved first, so that after a crash less is removed than planned, but
-/// the log is consistent. With `keep`, files are moved to `quarantine/` instead of being deleted.
+/// the WAL is consistent. With `keep`, files are moved to `quarantine/` instead of being deleted.
 ///
 /// # Errors
 /// A file cannot be changed. Calling `apply` again resumes the removal.
@@ -161,7 +161,10 @@ fn move_cursors(
     for endpoint in plan.lost.keys() {
         cursors.add_unless_known(endpoint, from);
     }
-    let endpoints: Vec<Box<str>> = cursors.iter().map(|one| one.endpoint.clone()).collect();
+    let endpoints: Vec<Box<str>> = cursors
+        .iter()
+        .map(|cursor| cursor.endpoint.clone())
+        .collect();
     for endpoint in &endpoints {
         cursors.advance(endpoint, from, from);
     }

@@ -79,7 +79,8 @@ mod tests {
     fn labels_of_the_target_stand_in_their_holes() {
         let long = "v".repeat(200);
         let first = label("__name__", "up");
-        let (name, path) = (label("__name__", "x"), label("path", &long));
+        let name = label("__name__", "x");
+        let path = label("path", &long);
         let hole_at = first.len();
         let mut bytes = first.clone();
         bytes.extend([name.clone(), path].concat());

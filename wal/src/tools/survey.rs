@@ -83,7 +83,7 @@ pub struct EndpointSum {
     pub cursors: BTreeMap<String, Cursor>,
 }
 
-/// Record totals over one or more log directories.
+/// Record totals over one or more WAL directories.
 #[derive(Debug, Clone, Default)]
 pub struct Survey {
     /// The totals of all records.
@@ -97,18 +97,19 @@ pub struct Survey {
     dir: String,
     /// The endpoint that continues each former identity in this directory, and how far that
     /// identity is acknowledged.
-    heirs: BTreeMap<Box<str>, (Box<str>, Position)>,
+    successors: BTreeMap<Box<str>, (Box<str>, Position)>,
 }
 
 impl Survey {
     /// Switches to another directory, whose cursors apply to the records added next.
     pub fn begin_dir(&mut self, name: &str, cursors: &CursorSet) {
         name.clone_into(&mut self.dir);
-        self.heirs.clear();
+        self.successors.clear();
         for cursor in cursors.iter() {
             for (former, until) in cursors.acknowledged(&cursor.endpoint) {
                 if former == cursor.endpoint || cursors.get(&former).is_none() {
-                    self.heirs.insert(former, (cursor.endpoint.clone(), until));
+                    self.successors
+                        .insert(former, (cursor.endpoint.clone(), until));
                 }
             }
             let endpoint = self.endpoints.entry(cursor.endpoint.clone()).or_default();
@@ -118,7 +119,7 @@ impl Survey {
 
     /// Adds one record.
     pub fn record(&mut self, head: &RecordHead) {
-        if head.route.is_of_notes() {
+        if head.route.is_aggregation_notes() {
             return;
         }
         self.all.record(head);
@@ -140,7 +141,7 @@ impl Survey {
         target.sum.record(head);
         let mut counted = Vec::new();
         for identity in head.route.identities() {
-            let identity = match self.heirs.get(identity) {
+            let identity = match self.successors.get(identity) {
                 Some((_, until)) if head.position < *until => continue,
                 Some((heir, _)) => heir,
                 None => identity,

@@ -1,4 +1,4 @@
-//! Tests that the readable part of an old log is sent and that nothing unread is deleted.
+//! Tests that the readable part of an old WAL is sent and that nothing unread is deleted.
 //!
 //! A symlink to itself serves as a file that not even root can read.
 
@@ -19,7 +19,7 @@ struct Folder {
 }
 
 impl Folder {
-    /// A log of several segments.
+    /// A WAL of several segments.
     fn new() -> Self {
         let temp = tempfile::tempdir().unwrap();
         let dir = temp.path().join("shard-000");
@@ -122,7 +122,8 @@ fn a_segment_that_cannot_be_read_stays_for_a_later_start() {
 #[test]
 fn no_saved_cursor_passes_over_what_could_not_be_read() {
     let folder = Folder::new();
-    let (broken, later) = (folder.segments()[1], folder.segments()[2]);
+    let broken = folder.segments()[1];
+    let later = folder.segments()[2];
     folder.break_off(broken);
     let mut backlog = folder.open_readable();
     assert!(!acknowledge(&mut backlog, Position::new(later, 0)));

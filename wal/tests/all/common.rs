@@ -1,4 +1,4 @@
-//! Provides random scrapes and a log on a disk in memory for the tests.
+//! Provides random scrapes and a WAL on a disk in memory for the tests.
 
 use proptest::prelude::*;
 use ringscrape_wal::cursor::CursorSet;
@@ -68,7 +68,10 @@ fn target(key: u64) -> Arc<Target> {
 }
 
 pub fn is_for(route: &Route, endpoint: &str) -> bool {
-    route.endpoints.iter().any(|one| **one == *endpoint)
+    route
+        .endpoints
+        .iter()
+        .any(|other_endpoint| **other_endpoint == *endpoint)
 }
 
 /// The targets, series and sets of endpoints that generated scrapes refer to.
@@ -222,22 +225,22 @@ pub fn any_step() -> impl Strategy<Value = Step> {
         )
 }
 
-/// A test log, its in-memory disk, and every scrape appended to it.
+/// A test WAL, its in-memory disk, and every scrape appended to it.
 pub struct Bench {
     pub world: World,
-    pub log: ShardLog,
+    pub wal: ShardLog,
     pub storage: MemoryStorage,
     pub appended: Vec<(Position, Arc<Scrape>)>,
 }
 
 impl Bench {
     pub fn new(options: LogOptions) -> Self {
-        let mut log = ShardLog::new(options, 1);
-        log.share_timestamps(true);
-        log.adopt(Default::default());
+        let mut wal = ShardLog::new(options, 1);
+        wal.share_timestamps(true);
+        wal.adopt(Default::default());
         Self {
             world: World::new(),
-            log,
+            wal,
             storage: MemoryStorage::new(),
             appended: Vec::new(),
         }
@@ -248,19 +251,19 @@ impl Bench {
     }
 
     pub fn append_scrape(&mut self, scrape: Arc<Scrape>) -> Position {
-        let position = self.log.append(scrape.clone(), 0);
+        let position = self.wal.append(scrape.clone(), 0);
         self.appended.push((position, scrape));
         position
     }
 
-    /// Writes and syncs the pending bytes, as the engine's log writer task does.
+    /// Writes and syncs the pending bytes, as the engine's WAL writer task does.
     pub fn flush(&mut self) {
         self.write_without_sync();
-        self.log.synced(self.log.written_end());
+        self.wal.synced(self.wal.written_end());
     }
 
     pub fn write_without_sync(&mut self) {
-        for write in self.log.take_writes(0) {
+        for write in self.wal.take_writes(0) {
             if let Write::Bytes {
                 segment,
                 offset,
@@ -272,7 +275,7 @@ impl Bench {
                     .write_at(&path, u64::from(offset), &bytes)
                     .unwrap();
                 let end = Position::new(segment, offset + bytes.len() as u32);
-                self.log.written(end);
+                self.wal.written(end);
             }
         }
     }
@@ -294,17 +297,17 @@ impl Bench {
     }
 
     pub fn configure(&mut self, endpoints: &[&str], start: Position) {
-        let cursors = self.log.cursors_mut();
+        let cursors = self.wal.cursors_mut();
         cursors.configure(endpoints.iter().copied(), start, 0);
     }
 
     pub fn acknowledge_all(&mut self, endpoint: &str) {
-        let end = self.log.end();
-        self.log.cursors_mut().advance(endpoint, end, end);
+        let end = self.wal.end();
+        self.wal.cursors_mut().advance(endpoint, end, end);
     }
 
     pub fn low_water(&self, endpoint: &str) -> Position {
-        self.log.cursors().get(endpoint).unwrap().low_water
+        self.wal.cursors().get(endpoint).unwrap().low_water
     }
 
     pub fn save(&self, cursors: &CursorSet) {
@@ -317,8 +320,8 @@ impl Bench {
 
     /// Deletes the segments that all endpoints have acknowledged.
     pub fn release(&mut self) {
-        let low_water = self.log.cursors().low_water(self.log.end()).unwrap();
-        for deletion in self.log.release(low_water) {
+        let low_water = self.wal.cursors().low_water(self.wal.end()).unwrap();
+        for deletion in self.wal.release(low_water) {
             let path = segment_path(deletion.segment);
             self.storage.remove(&path).unwrap();
         }
@@ -334,7 +337,7 @@ impl Bench {
 
     /// All records from `from` on, from the disk.
     pub fn read_from(&self, reader: &mut LogReader, from: Position) -> Vec<Entry> {
-        read_from(reader, self.log.segments(), from)
+        read_from(reader, self.wal.segments(), from)
     }
 }
 

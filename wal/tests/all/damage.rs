@@ -40,7 +40,7 @@ fn bench(steps: &[Step], close: bool) -> Bench {
         bench.append(step);
     }
     if close {
-        bench.log.close();
+        bench.wal.close();
     }
     bench.flush();
     bench
@@ -140,11 +140,11 @@ fn a_file_of_a_newer_version_stays_unchanged_and_keeps_its_number() {
 fn records_that_older_releases_would_skip_are_found() {
     for (sides, shares) in [(false, true), (true, false), (true, true)] {
         let mut bench = Bench::new(LogOptions::default());
-        bench.log.share_timestamps(shares);
+        bench.wal.share_timestamps(shares);
         for step in steps(8, &[1, 2, 3, 4]) {
             bench.append(&Step { sides, ..step });
         }
-        bench.log.close();
+        bench.wal.close();
         bench.flush();
         let found = ringscrape_wal::tools::shares_timestamps(&bench.storage, dir());
         assert_eq!(found.unwrap(), sides && shares);
@@ -276,10 +276,10 @@ fn last_scrapes_are_the_last_of_each_target() {
         bench.append(&step);
     }
     bench.flush();
-    assert!(bench.log.segments().count() > 2);
+    assert!(bench.wal.segments().count() > 2);
     let last = |before, oldest_ms| {
         let storage = bench.shared();
-        last_scrapes(storage, dir(), bench.log.segments(), before, oldest_ms)
+        last_scrapes(storage, dir(), bench.wal.segments(), before, oldest_ms)
             .map(|e| (e.scrape.target.key, e.scrape.timestamp_ms))
             .collect::<BTreeMap<_, _>>()
     };
@@ -310,7 +310,7 @@ fn the_last_scrape_of_a_target_with_several_definitions_is_its_latest() {
         bench.append_scrape(scrape.into());
     }
     bench.flush();
-    let last = last_scrapes(bench.shared(), dir(), bench.log.segments(), u64::MAX, 0);
+    let last = last_scrapes(bench.shared(), dir(), bench.wal.segments(), u64::MAX, 0);
     let positions = Vec::from_iter(last.map(|entry| entry.position));
     assert_eq!(positions, [bench.appended[2].0]);
 }

@@ -29,8 +29,8 @@ impl Pair {
             ..LogOptions::default()
         });
         bench.world.routes = vec![Route::new(["a"]), Route::new(["b"])];
-        bench.configure(&["a", "b"], bench.log.begin());
-        bench.log.set_endpoint_caps(vec![cap]);
+        bench.configure(&["a", "b"], bench.wal.begin());
+        bench.wal.set_endpoint_caps(vec![cap]);
         Self {
             bench,
             now_ms: 0,
@@ -40,7 +40,7 @@ impl Pair {
         }
     }
 
-    /// Simulates one second: one scrape for endpoint `a`, ten for endpoint `b`, and the log's
+    /// Simulates one second: one scrape for endpoint `a`, ten for endpoint `b`, and the WAL's
     /// periodic maintenance.
     fn second(&mut self) {
         self.now_ms += 1_000;
@@ -51,20 +51,21 @@ impl Pair {
         }
         self.bench.flush();
         self.bench.acknowledge_all("b");
-        let (log, storage) = (&mut self.bench.log, &self.bench.storage);
-        while let Some(asked) = log.uncounted() {
+        let wal = &mut self.bench.wal;
+        let storage = &self.bench.storage;
+        while let Some(asked) = wal.uncounted() {
             let samples = samples_for(storage, dir(), asked.segment, 0, &asked.owners).unwrap();
-            log.counted(&asked, &samples);
+            wal.counted(&asked, &samples);
         }
-        for cut in log.cut(self.now_ms) {
+        for cut in wal.cut(self.now_ms) {
             let owners = std::slice::from_ref(&cut.owner);
             let samples = samples_for(storage, dir(), cut.segment, cut.from, owners).unwrap();
-            log.lost(&cut, samples[0]);
+            wal.lost(&cut, samples[0]);
         }
-        for loss in log.take_losses() {
+        for loss in wal.take_losses() {
             self.lost += loss.samples;
         }
-        for alarm in self.alarms.update(&log.cap_uses(self.now_ms)) {
+        for alarm in self.alarms.update(&wal.cap_uses(self.now_ms)) {
             assert!(alarm.raised && *alarm.used.endpoint == *"a", "{alarm:?}");
             self.warned.push((alarm.used.cap, alarm.used.ratio));
         }
@@ -75,7 +76,7 @@ impl Pair {
         self.bench.low_water("a")
     }
 
-    /// The number of samples for endpoint `a` that lie before its cursor in the log.
+    /// The number of samples for endpoint `a` that lie before its cursor in the WAL.
     fn passed(&self) -> u64 {
         let appended = self.bench.appended.iter();
         let passed = appended.filter(|(position, scrape)| {
@@ -104,9 +105,9 @@ fn only_its_own_samples_count_and_what_goes_is_counted() {
             assert_eq!(pair.low_water(), Position::new(1, 0));
         }
     }
-    // The whole log is far larger than the size limit of endpoint `a`, because most of it is for
+    // The whole WAL is far larger than the size limit of endpoint `a`, because most of it is for
     // endpoint `b`.
-    let logged = pair.bench.log.stats().record_bytes;
+    let logged = pair.bench.wal.stats().record_bytes;
     assert!(
         (5 * CAP_BYTES..14 * CAP_BYTES).contains(&logged),
         "{logged}"
@@ -123,7 +124,7 @@ fn only_its_own_samples_count_and_what_goes_is_counted() {
         pair.second();
     }
     assert_eq!(pair.lost, pair.passed());
-    let segments = pair.bench.log.segments().begin().unwrap();
+    let segments = pair.bench.wal.segments().begin().unwrap();
     assert_eq!(segments.segment, pair.low_water().segment, "files stay");
 }
 
@@ -152,18 +153,18 @@ fn records_for_a_former_name_and_a_backfill_are_its_own() {
     let mut pair = Pair::new(cap(Some(CAP_BYTES), None));
     let mut renamed = cap(Some(1 << 30), None);
     renamed.former = vec!["b".into()];
-    pair.bench.log.set_endpoint_caps(vec![renamed]);
+    pair.bench.wal.set_endpoint_caps(vec![renamed]);
     for _ in 0..20 {
         pair.second();
     }
-    let used = |pair: &Pair| pair.bench.log.cap_uses(0)[0].ratio * (1u64 << 30) as f64;
-    let closed = pair.bench.log.segments().iter().filter(|info| !info.open);
+    let used = |pair: &Pair| pair.bench.wal.cap_uses(0)[0].ratio * (1u64 << 30) as f64;
+    let closed = pair.bench.wal.segments().iter().filter(|info| !info.open);
     let all: u64 = closed.map(|info| u64::from(info.bytes)).sum();
     assert_eq!(used(&pair).round() as u64, all);
 
     let mut pair = Pair::new(cap(Some(1 << 30), None));
     let everything = Position::new(u64::MAX, 0);
-    pair.bench.log.cursors_mut().begin_backfill("a", everything);
+    pair.bench.wal.cursors_mut().begin_backfill("a", everything);
     for _ in 0..20 {
         pair.second();
     }
@@ -181,13 +182,14 @@ fn the_backlog_of_a_removed_endpoint_is_shown_until_it_is_taken_over_or_counted_
             age_ms_max: None,
         });
         (0..seconds).for_each(|_| pair.second());
-        let (log, now_ms) = (&mut pair.bench.log, pair.now_ms + 60_000);
-        log.cursors_mut().remove("a", pair.now_ms);
-        while let Some(orphan) = log.cursors().uncounted_orphan(log.segments(), now_ms) {
+        let wal = &mut pair.bench.wal;
+        let now_ms = pair.now_ms + 60_000;
+        wal.cursors_mut().remove("a", pair.now_ms);
+        while let Some(orphan) = wal.cursors().uncounted_orphan(wal.segments(), now_ms) {
             let samples = orphan.count(&pair.bench.storage, dir()).unwrap();
-            log.cursors_mut().set_counted(&orphan, samples);
+            wal.cursors_mut().set_orphan_count(&orphan, samples);
         }
-        let cursors = log.cursors_mut();
+        let cursors = wal.cursors_mut();
         let shown = Vec::from_iter((expected > 0).then_some(("a", expected)));
         assert_eq!(Vec::from_iter(cursors.orphans()), shown);
         assert!(!is_taken_over || cursors.take_over("a", "b"));

@@ -1,4 +1,4 @@
-//! Tests the import on intact and damaged Prometheus logs, generated from the published format.
+//! Tests the import on intact and damaged Prometheus WALs, generated from the published format.
 
 use crate::common::cases;
 use proptest::prelude::*;
@@ -92,12 +92,12 @@ fn segment(records: &[(Vec<u8>, u8)]) -> Vec<u8> {
         let mut rest = &bytes[..];
         let mut is_first = true;
         loop {
-            let room = PAGE_BYTES - out.len() % PAGE_BYTES;
-            if room <= 7 {
-                out.resize(out.len() + room, 0);
+            let capacity = PAGE_BYTES - out.len() % PAGE_BYTES;
+            if capacity <= 7 {
+                out.resize(out.len() + capacity, 0);
                 continue;
             }
-            let (part, after) = rest.split_at(rest.len().min(room - 7));
+            let (part, after) = rest.split_at(rest.len().min(capacity - 7));
             rest = after;
             let kind = match (is_first, rest.is_empty()) {
                 (true, true) => 1,
@@ -148,18 +148,18 @@ fn read(files: &[(&str, Vec<u8>)], since_ms: i64) -> (Found, AgentLog) {
         storage.set(&Path::new("/agent/wal").join(name), bytes.clone());
     }
     let since = Box::new(move |_: &str, _: &str| since_ms);
-    let mut log = AgentLog::open(Arc::new(storage), Path::new("/agent"), since).unwrap();
+    let mut wal = AgentLog::open(Arc::new(storage), Path::new("/agent"), since).unwrap();
     let mut found = Found::new();
-    while let Some(scrape) = log.next_scrape().unwrap() {
+    while let Some(scrape) = wal.next_scrape().unwrap() {
         take_in(&mut found, &scrape);
     }
-    assert_eq!(log.bytes_read(), log.bytes_total());
-    (found, log)
+    assert_eq!(wal.bytes_read(), wal.bytes_total());
+    (found, wal)
 }
 
 const NAMES: [&str; 5] = ["up", "load", "mem", "disk", "a_rather_long_metric_name"];
 
-/// Generates the log records of `count` batches of samples, each for `width` series, and the
+/// Generates the WAL records of `count` batches of samples, each for `width` series, and the
 /// samples expected from importing them.
 fn appends(count: u32, width: u64, is_new: bool, compression: u8) -> (Vec<(Vec<u8>, u8)>, Found) {
     let mut records = Vec::new();
@@ -202,11 +202,11 @@ proptest! {
         count in 1u32..200, width in 1u64..15, is_new: bool, compression in 0u8..3,
     ) {
         let (records, wanted) = appends(count, width, is_new, compression);
-        let (found, log) = read(&[("00000007", segment(&records))], i64::MIN);
+        let (found, wal) = read(&[("00000007", segment(&records))], i64::MIN);
         prop_assert_eq!(found, wanted);
-        prop_assert!(log.damage().is_empty() && log.missing().is_empty());
+        prop_assert!(wal.damage().is_empty() && wal.missing().is_empty());
         let samples = u64::from(count) * width;
-        prop_assert_eq!(log.counts(), Counts { series: width, samples, ..Counts::default() });
+        prop_assert_eq!(wal.counts(), Counts { series: width, samples, ..Counts::default() });
     }
 
     #[test]
@@ -217,17 +217,17 @@ proptest! {
         let mut bytes = segment(&records);
         let at = at.index(bytes.len());
         bytes[at] ^= 1 << bit;
-        let (found, log) = read(&[("00000000", bytes)], i64::MIN);
-        let named = !log.damage().is_empty();
+        let (found, wal) = read(&[("00000000", bytes)], i64::MIN);
+        let named = !wal.damage().is_empty();
         let mut lost = 0;
         for (series, samples) in &wanted {
             let got = found.get(series).cloned().unwrap_or_default();
             // The imported samples must be a subsequence of the written ones.
             let mut rest = samples.iter();
-            prop_assert!(got.iter().all(|one| rest.any(|have| have == one)), "{series}");
+            prop_assert!(got.iter().all(|sample| rest.any(|have| have == sample)), "{series}");
             lost += samples.len() - got.len();
         }
-        let counts = log.counts();
+        let counts = wal.counts();
         // Flipping a compression flag makes the record look like one of an unknown type.
         let counted = counts.without_series > 0 || counts.records_unknown > 0;
         prop_assert!(lost == 0 || named || counted);
@@ -274,17 +274,17 @@ fn the_newest_checkpoint_comes_first_and_replaces_what_is_before_it() {
         ("00000008", segment(&[sample(2, 8)])),
         ("notes.txt", vec![1, 2, 3]),
     ];
-    let (found, log) = read(&files, 6);
+    let (found, wal) = read(&files, 6);
     let times = |job: &str| -> Vec<i64> {
         let of = &found[&format!("{:?}", [("__name__", "x"), ("job", job)])];
         of.iter().map(|sample| sample.0).collect()
     };
     assert_eq!((times("a"), times("b")), (vec![6], vec![7, 8]));
     assert_eq!(found.len(), 2);
-    assert_eq!(log.missing(), [(6, 7)]);
-    assert_eq!(log.counts().too_old, 1);
+    assert_eq!(wal.missing(), [(6, 7)]);
+    assert_eq!(wal.counts().too_old, 1);
     // A series declared again with the same labels counts once.
-    assert_eq!(log.counts().series, 2);
+    assert_eq!(wal.counts().series, 2);
 }
 
 #[test]
@@ -369,7 +369,7 @@ fn damage_is_named_by_kind_and_place() {
     // from it loses its beginning.
     let mut holed = whole.clone();
     holed[2 * PAGE_BYTES..3 * PAGE_BYTES].fill(0);
-    let kinds: Vec<PageFault> = damage(&holed).into_iter().map(|one| one.1).collect();
+    let kinds: Vec<PageFault> = damage(&holed).into_iter().map(|place| place.1).collect();
     assert!(!kinds.is_empty() && kinds.iter().all(|kind| *kind == PageFault::Incomplete));
     // An unknown fragment type.
     let mut odd = whole.clone();

@@ -1,4 +1,4 @@
-//! Tests the live log: reading, deleting acknowledged segments, size and age limits, and restarts.
+//! Tests the live WAL: reading, deleting acknowledged segments, size and age limits, and restarts.
 
 mod failures;
 
@@ -31,13 +31,13 @@ const SAMPLES: u64 = 19;
 fn follow(bench: &Bench, reader: &mut LogReader, mut from: Position) -> (Vec<i64>, Position) {
     let mut times = Vec::new();
     loop {
-        match bench.log.tail_after(from) {
+        match bench.wal.tail_after(from) {
             TailRead::Entry(entry) => {
                 times.push(entry.scrape.timestamp_ms);
                 from = entry.end;
             }
             TailRead::Empty => return (times, from),
-            TailRead::Behind => match bench.log.segments().readable_from(from) {
+            TailRead::Behind => match bench.wal.segments().readable_from(from) {
                 DiskRead::Segment(readable) => {
                     match reader.next(&readable, from, &mut |_| true).unwrap() {
                         Some(entry) => {
@@ -84,13 +84,13 @@ fn a_slow_reader_goes_from_disk_to_tail_and_misses_nothing() {
             assert_eq!(seen, (0..=number).collect::<Vec<_>>());
         }
     }
-    assert!(bench.log.stats().tail_bytes < 8_000);
-    assert!(bench.log.stats().tail_records < 30);
+    assert!(bench.wal.stats().tail_bytes < 8_000);
+    assert!(bench.wal.stats().tail_records < 30);
     assert!(matches!(
-        bench.log.tail_after(Position::default()),
+        bench.wal.tail_after(Position::default()),
         TailRead::Behind
     ));
-    assert_eq!(bench.log.stats().samples_dropped_not_durable, 0);
+    assert_eq!(bench.wal.stats().samples_dropped_not_durable, 0);
 }
 
 #[test]
@@ -100,10 +100,10 @@ fn what_is_not_written_yet_stays_in_the_tail_whatever_the_cap() {
         ..LogOptions::default()
     });
     append(&mut bench, 0..50);
-    assert_eq!(bench.log.stats().tail_records, 50);
+    assert_eq!(bench.wal.stats().tail_records, 50);
     bench.flush();
     bench.append(&numbered(50));
-    assert_eq!(bench.log.stats().tail_records, 1);
+    assert_eq!(bench.wal.stats().tail_records, 1);
 }
 
 #[test]
@@ -116,16 +116,16 @@ fn what_is_old_leaves_the_tail_once_it_is_on_disk() {
     let append = |bench: &mut Bench, numbers: std::ops::RangeInclusive<i64>| {
         for number in numbers {
             let scrape = bench.world.scrape(&numbered(number));
-            bench.log.append(scrape, number);
+            bench.wal.append(scrape, number);
         }
-        bench.log.stats().tail_records
+        bench.wal.stats().tail_records
     };
     assert_eq!(append(&mut bench, 0..=49), 50, "nothing is on disk");
     bench.flush();
     assert_eq!(append(&mut bench, 50..=50), 21, "30 to 50");
-    bench.log.write_failed(WriteFailure::NoSpace);
+    bench.wal.write_failed(WriteFailure::NoSpace);
     assert_eq!(append(&mut bench, 51..=90), 41, "50 to 90: nowhere else");
-    assert_eq!(bench.log.stats().samples_dropped_not_durable, 0);
+    assert_eq!(bench.wal.stats().samples_dropped_not_durable, 0);
 }
 
 #[test]
@@ -137,16 +137,16 @@ fn release_drops_what_is_acknowledged_and_whole_segments_only() {
     let mut bench = Bench::new(options.clone());
     append(&mut bench, 0..100);
     // Unwritten segments are not deleted, even if they are acknowledged.
-    let end = bench.log.end();
-    assert_eq!(bench.log.release(end), []);
-    assert_eq!(bench.log.stats().tail_records, 0);
+    let end = bench.wal.end();
+    assert_eq!(bench.wal.release(end), []);
+    assert_eq!(bench.wal.stats().tail_records, 0);
     bench.flush();
-    let count = bench.log.segments().count();
+    let count = bench.wal.segments().count();
     let middle = bench.appended[60].0;
     let mut bench2 = Bench::new(options);
     append(&mut bench2, 0..100);
     bench2.flush();
-    let deleted = bench2.log.release(middle);
+    let deleted = bench2.wal.release(middle);
     assert!(
         deleted
             .iter()
@@ -155,8 +155,8 @@ fn release_drops_what_is_acknowledged_and_whole_segments_only() {
     assert_eq!(deleted.len() as u64, middle.segment - 1);
     assert_follows(&bench2, middle, 60..100);
     // Acknowledging everything releases the closed segments, but not the open one.
-    assert_eq!(bench.log.release(end).len(), count - 1);
-    assert_eq!(bench.log.segments().count(), 1);
+    assert_eq!(bench.wal.release(end).len(), count - 1);
+    assert_eq!(bench.wal.segments().count(), 1);
 }
 
 #[test]
@@ -166,17 +166,17 @@ fn release_keeps_what_a_reader_without_a_cursor_has_not_read() {
     bench.flush();
     append(&mut bench, 5..10);
     let from = bench.appended[2].0;
-    bench.log.keep_from(Some(from));
-    bench.log.keep_unread_from(Some(from));
+    bench.wal.keep_from(Some(from));
+    bench.wal.keep_unread_from(Some(from));
     // All are acknowledged, but the last five are not written.
-    let end = bench.log.end();
-    assert_eq!(bench.log.release(end), []);
+    let end = bench.wal.end();
+    assert_eq!(bench.wal.release(end), []);
     append(&mut bench, 10..12);
     assert_follows(&bench, from, 2..12);
-    let end = bench.log.end();
-    bench.log.keep_unread_from(Some(end));
-    bench.log.release(end);
-    assert_eq!(bench.log.stats().tail_records, 0);
+    let end = bench.wal.end();
+    bench.wal.keep_unread_from(Some(end));
+    bench.wal.release(end);
+    assert_eq!(bench.wal.stats().tail_records, 0);
 }
 
 #[test]
@@ -201,9 +201,9 @@ fn caps_delete_the_oldest_and_count_what_nobody_else_has() {
         .filter(|(_, position)| position.segment == 2)
         .nth(3)
         .unwrap();
-    assert_eq!(bench.log.release(low_water).len(), 1);
-    let deletions = bench.log.retention(0);
-    assert!(bench.log.segments().bytes() <= 12_000);
+    assert_eq!(bench.wal.release(low_water).len(), 1);
+    let deletions = bench.wal.retention(0);
+    assert!(bench.wal.segments().bytes() <= 12_000);
     let mut lost = 0;
     for deletion in &deletions {
         assert_eq!(deletion.cause, DeletionCause::RetentionBytes);
@@ -213,7 +213,7 @@ fn caps_delete_the_oldest_and_count_what_nobody_else_has() {
         let path = segment_path(deletion.segment);
         bench.storage.remove(&path).unwrap();
     }
-    let kept = bench.log.segments().begin().unwrap();
+    let kept = bench.wal.segments().begin().unwrap();
     let gone = bench.appended[index..]
         .iter()
         .filter(|(position, _)| *position < kept)
@@ -233,7 +233,7 @@ fn age_deletes_old_segments_but_never_the_open_one() {
     });
     append(&mut bench, 0..100);
     bench.flush();
-    let deletions = bench.log.retention(100);
+    let deletions = bench.wal.retention(100);
     assert!(!deletions.is_empty());
     assert!(
         deletions
@@ -242,7 +242,7 @@ fn age_deletes_old_segments_but_never_the_open_one() {
     );
     // The records of the deleted segments are still in memory, so nothing is lost.
     assert!(deletions.iter().all(|d| d.lost.is_none()));
-    let oldest = bench.log.segments().begin().unwrap();
+    let oldest = bench.wal.segments().begin().unwrap();
     let first_kept = bench.appended.iter().find(|(p, _)| *p >= oldest).unwrap();
     let last_of_it = bench
         .appended
@@ -250,32 +250,32 @@ fn age_deletes_old_segments_but_never_the_open_one() {
         .rfind(|(p, _)| p.segment == first_kept.0.segment)
         .unwrap();
     assert!(last_of_it.1.timestamp_ms >= 50);
-    bench.log.retention(1_000_000);
-    assert_eq!(bench.log.segments().count(), 1);
+    bench.wal.retention(1_000_000);
+    assert_eq!(bench.wal.segments().count(), 1);
 }
 
 #[test]
 fn an_old_segment_is_closed_though_nothing_is_appended() {
-    let mut log = ShardLog::new(LogOptions::default(), 1);
-    log.append(World::new().scrape(&numbered(0)), 1000);
-    assert_eq!(log.take_writes(1000).len(), 2);
-    assert_eq!(log.take_writes(3_600_999), []);
-    let writes = log.take_writes(3_601_000);
+    let mut wal = ShardLog::new(LogOptions::default(), 1);
+    wal.append(World::new().scrape(&numbered(0)), 1000);
+    assert_eq!(wal.take_writes(1000).len(), 2);
+    assert_eq!(wal.take_writes(3_600_999), []);
+    let writes = wal.take_writes(3_601_000);
     assert!(matches!(writes.last(), Some(Write::Close { segment: 1 })));
-    assert_eq!(log.end(), Position::new(2, 0));
+    assert_eq!(wal.end(), Position::new(2, 0));
 }
 
 #[test]
 fn a_new_start_never_writes_where_a_cursor_stands() {
     let mut bench = Bench::new(LogOptions::default());
     bench.append(&numbered(0));
-    bench.log.write_failed(WriteFailure::NoSpace);
+    bench.wal.write_failed(WriteFailure::NoSpace);
     // This record is only in memory, so its segment has no file.
     let position = bench.append(&numbered(1));
     assert!(position.segment > 1);
     bench.configure(&["a"], Position::default());
     bench.acknowledge_all("a");
-    bench.save(bench.log.cursors());
+    bench.save(bench.wal.cursors());
     assert_eq!(
         next_segment(&bench.storage, dir()).unwrap(),
         position.segment + 1
@@ -289,22 +289,22 @@ fn cursors_and_segments_of_a_former_run_are_adopted() {
     former.flush();
     let third = former.appended[2].0;
     former.configure(&["a"], third);
-    former.save(former.log.cursors());
+    former.save(former.wal.cursors());
 
     let next = next_segment(&former.storage, dir()).unwrap();
     assert_eq!(next, 2);
     let mut bench = Bench {
-        log: ShardLog::new(LogOptions::default(), next),
+        wal: ShardLog::new(LogOptions::default(), next),
         ..former
     };
     // New scrapes can be appended before recovery of the old segments has finished.
     append(&mut bench, 5..8);
     bench.flush();
-    assert!(matches!(bench.log.tail_after(third), TailRead::Behind));
-    assert_eq!(bench.log.segments().readable_from(third), DiskRead::NotYet);
+    assert!(matches!(bench.wal.tail_after(third), TailRead::Behind));
+    assert_eq!(bench.wal.segments().readable_from(third), DiskRead::NotYet);
     let recovered = recover(&bench.storage, dir(), next).unwrap();
     assert_eq!(recovered.segments.count(), 1);
-    bench.log.adopt(recovered);
+    bench.wal.adopt(recovered);
     assert_eq!(bench.low_water("a"), third);
     assert_follows(&bench, third, 2..8);
     // A cursor past the end of a segment means the start of the next one.
@@ -317,10 +317,10 @@ fn keyframes_come_as_often_as_promised() {
     append(&mut bench, 0..3 * 33);
     // Three targets have 33 records each. Records 1, 17 and 33 of each target are keyframes, stored
     // in full.
-    assert_eq!(bench.log.stats().keyframes, 9);
-    bench.log.forget_target(bench.world.targets[1].id);
+    assert_eq!(bench.wal.stats().keyframes, 9);
+    bench.wal.forget_target(bench.world.targets[1].id);
     append(&mut bench, 0..3);
-    assert_eq!(bench.log.stats().keyframes, 10);
+    assert_eq!(bench.wal.stats().keyframes, 10);
 }
 
 #[test]
@@ -332,9 +332,9 @@ fn a_segment_closes_by_ratio_when_it_is_large_enough() {
     });
     append(&mut bench, 0..500);
     bench.flush();
-    let stats = bench.log.stats();
+    let stats = bench.wal.stats();
     assert!(stats.segments_created > 2);
-    for info in bench.log.segments().iter().filter(|info| !info.open) {
+    for info in bench.wal.segments().iter().filter(|info| !info.open) {
         let report = ringscrape_wal::tools::verify(bench.shared(), dir(), info.segment).unwrap();
         let definitions: u64 = report.frames[1..5].iter().map(|f| f.bytes).sum();
         let records = report.frames[5];

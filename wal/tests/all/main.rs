@@ -1,4 +1,4 @@
-//! Tests the log through its public API, in one binary.
+//! Tests the WAL through its public API, in one binary.
 #![allow(unreachable_pub, clippy::unwrap_used)]
 
 mod backlog;

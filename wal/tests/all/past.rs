@@ -8,7 +8,7 @@ use std::sync::Arc;
 #[test]
 fn a_segment_is_closed_once_most_of_its_targets_are_gone() {
     for (forgets, segments) in [(false, 1), (true, 2)] {
-        let mut log = ShardLog::new(LogOptions::default(), 1);
+        let mut wal = ShardLog::new(LogOptions::default(), 1);
         let route = Route::new([]);
         let layout = Arc::new(Layout {
             id: next_id(),
@@ -26,11 +26,11 @@ fn a_segment_is_closed_once_most_of_its_targets_are_gone() {
                 stale: Box::default(),
                 sides: None,
             };
-            log.append(Arc::new(scrape), 0);
+            wal.append(Arc::new(scrape), 0);
             if forgets {
-                log.forget_target(target.id);
+                wal.forget_target(target.id);
             }
         }
-        assert_eq!(log.stats().segments_created, segments);
+        assert_eq!(wal.stats().segments_created, segments);
     }
 }

@@ -46,7 +46,7 @@ proptest! {
         for start in 0..bench.appended.len() {
             let mut fresh = LogReader::with_cache(bench.shared(), dir().into(), cache_bytes);
             let from = bench.appended[start].0;
-            let readable = match bench.log.segments().readable_from(from) {
+            let readable = match bench.wal.segments().readable_from(from) {
                 ringscrape_wal::segments::DiskRead::Segment(readable) => readable,
                 other => panic!("{other:?}"),
             };
@@ -54,7 +54,8 @@ proptest! {
             prop_assert_eq!(entry.position, from);
             assert_same(&entry.scrape, &bench.appended[start].1);
             let outline = fresh.next_outline(&readable, from, &mut |_| true).unwrap();
-            let (target, route) = (outline.target.clone(), outline.route.clone());
+            let target = outline.target.clone();
+let route = outline.route.clone();
             prop_assert_eq!(&target.labels, &entry.scrape.target.labels);
             prop_assert_eq!(&route.endpoints, &entry.scrape.route.endpoints);
             prop_assert_eq!(&outline, &Outline { target, route, ..Outline::of(&entry) });
@@ -67,14 +68,14 @@ proptest! {
         // All records can also be read from memory.
         let mut from = Position::default();
         for (position, scrape) in &bench.appended {
-            let TailRead::Entry(entry) = bench.log.tail_after(from) else {
+            let TailRead::Entry(entry) = bench.wal.tail_after(from) else {
                 panic!("nothing after {from:?}");
             };
             prop_assert_eq!(entry.position, *position);
             prop_assert!(std::sync::Arc::ptr_eq(&entry.scrape, scrape));
             from = entry.end;
         }
-        prop_assert!(matches!(bench.log.tail_after(from), TailRead::Empty));
+        prop_assert!(matches!(bench.wal.tail_after(from), TailRead::Empty));
     }
 
     #[test]
@@ -87,7 +88,7 @@ proptest! {
             bench.append(step);
         }
         if close {
-            bench.log.close();
+            bench.wal.close();
         }
         bench.flush();
         let all = segments(&bench.storage, dir()).unwrap();
@@ -96,7 +97,7 @@ proptest! {
             let (written, rebuilt) = indexes(&bench.storage, dir(), segment).unwrap();
             let open = !close
                 && segment == last
-                && bench.log.segments().iter().next_back().unwrap().open;
+                && bench.wal.segments().iter().next_back().unwrap().open;
             prop_assert_eq!(written.is_none(), open);
             if let Some(written) = written {
                 prop_assert_eq!(&written, &rebuilt);
@@ -134,7 +135,7 @@ proptest! {
             bench.append(step);
         }
         bench.flush();
-        let seen = bench.read_for(bench.log.segments(), "b", Position::default());
+        let seen = bench.read_for(bench.wal.segments(), "b", Position::default());
         bench.appended.retain(|(_, scrape)| scrape.route.endpoints.len() == 2);
         assert_read(&seen, &bench.appended);
     }
@@ -152,9 +153,9 @@ fn the_same_definitions_of_many_segments_are_read_as_one() {
         bench.append(&step);
     }
     bench.flush();
-    assert!(bench.log.segments().count() > 10);
+    assert!(bench.wal.segments().count() > 10);
     let mut reader = bench.reader();
-    let entries = bench.read_from(&mut reader, bench.log.begin());
+    let entries = bench.read_from(&mut reader, bench.wal.begin());
     assert_read(&entries, &bench.appended);
     // Senders cache data by the ids of targets and blocks of series, so those ids must not change
     // between segments.

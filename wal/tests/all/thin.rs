@@ -46,9 +46,9 @@ fn thin(bench: &mut Bench, wanted: Thinnable) -> bool {
             }
             ThinStep::Ready(thinned) => {
                 let before = bench.file(segment).len();
-                assert!(bench.log.hold_segment(segment));
+                assert!(bench.wal.hold_segment(segment));
                 thinning.install(&bench.storage).unwrap();
-                bench.log.thinned(Some(&thinned));
+                bench.wal.thinned(Some(&thinned));
                 let after = bench.file(segment).len();
                 assert_eq!(after, thinned.bytes as usize);
                 assert!(after <= before / 2, "{after} of {before}");
@@ -60,20 +60,20 @@ fn thin(bench: &mut Bench, wanted: Thinnable) -> bool {
 
 /// Rewrites all eligible segments without the records already sent, and returns how many shrank.
 fn thin_all(bench: &mut Bench) -> usize {
-    let looks = 3 * (bench.log.segments().count() + 2);
+    let looks = 3 * (bench.wal.segments().count() + 2);
     let mut count = 0;
     for _ in 0..looks {
-        if let Some(wanted) = bench.log.thinnable() {
+        if let Some(wanted) = bench.wal.thinnable() {
             count += usize::from(thin(bench, wanted));
         }
     }
-    assert_eq!(bench.log.thinnable(), None, "each is given once");
+    assert_eq!(bench.wal.thinnable(), None, "each is given once");
     count
 }
 
 /// The records that an endpoint would have read if no segment had been rewritten.
 fn expected(bench: &Bench, name: &str, from: Position) -> Vec<(Position, Arc<Scrape>)> {
-    let written = bench.log.written_end();
+    let written = bench.wal.written_end();
     let appended = bench.appended.iter();
     appended
         .filter(|(at, scrape)| is_for(&scrape.route, name) && (from..written).contains(at))
@@ -89,10 +89,10 @@ fn assert_all_read_what_they_would(bench: &Bench) {
     for name in ENDPOINTS {
         let from = bench.low_water(name);
         let wanted = expected(bench, name, from);
-        assert_read(&bench.read_for(bench.log.segments(), name, from), &wanted);
+        assert_read(&bench.read_for(bench.wal.segments(), name, from), &wanted);
         assert_read(&bench.read_for(&recovered.segments, name, from), &wanted);
     }
-    for info in bench.log.segments().iter() {
+    for info in bench.wal.segments().iter() {
         let Some(bytes) = bench.storage.get(&segment_path(info.segment)) else {
             continue;
         };
@@ -119,7 +119,7 @@ fn assert_all_read_what_they_would(bench: &Bench) {
 #[derive(Debug, Clone)]
 enum Act {
     Append(Step, usize),
-    /// An endpoint acknowledges everything before this record, or the whole log if `None`.
+    /// An endpoint acknowledges everything before this record, or the whole WAL if `None`.
     Acknowledge(usize, Option<prop::sample::Index>),
     Thin,
     Release,
@@ -156,11 +156,11 @@ fn live(acts: &[Act]) -> usize {
             }
             Act::Acknowledge(endpoint, to) => {
                 let to = match to {
-                    None => bench.log.end(),
+                    None => bench.wal.end(),
                     Some(_) if bench.appended.is_empty() => continue,
                     Some(to) => bench.appended[to.index(bench.appended.len())].0,
                 };
-                let cursors = bench.log.cursors_mut();
+                let cursors = bench.wal.cursors_mut();
                 cursors.advance(ENDPOINTS[*endpoint], to, to);
             }
             Act::Thin => {
@@ -170,7 +170,7 @@ fn live(acts: &[Act]) -> usize {
             Act::Release => bench.release(),
         }
     }
-    bench.log.close();
+    bench.wal.close();
     bench.flush();
     count += thin_all(&mut bench);
     assert_all_read_what_they_would(&bench);
@@ -194,7 +194,7 @@ fn everyone_reads_what_it_would_have_read() {
     assert!(count.get() > 50, "{} became smaller", count.get());
 }
 
-/// Builds a log of closed segments that endpoint `a` has acknowledged. Endpoint `b` is stalled and
+/// Builds a WAL of closed segments that endpoint `a` has acknowledged. Endpoint `b` is stalled and
 /// needs one scrape in ten.
 fn lagging() -> Bench {
     let mut bench = bench();
@@ -202,7 +202,7 @@ fn lagging() -> Bench {
         let (target, route) = if number % 10 == 0 { (0, 1) } else { (1, 0) };
         bench.append(&step(target, route, number, &[number as f64 / 3.0, 0.7]));
     }
-    bench.log.close();
+    bench.wal.close();
     bench.flush();
     bench.acknowledge_all("a");
     bench.acknowledge_all("c");
@@ -212,10 +212,10 @@ fn lagging() -> Bench {
 #[test]
 fn a_stalled_endpoint_retains_only_its_own_records() {
     let mut bench = lagging();
-    let before = bench.log.stats();
+    let before = bench.wal.stats();
     assert!(before.segments >= 4, "{}", before.segments);
     assert_eq!(thin_all(&mut bench) as u64, before.segments);
-    let after = bench.log.stats();
+    let after = bench.wal.stats();
     assert!(after.segment_bytes < before.segment_bytes / 2, "{after:?}");
     assert_eq!(after.segments_thinned, before.segments);
     assert_eq!(
@@ -223,12 +223,12 @@ fn a_stalled_endpoint_retains_only_its_own_records() {
         before.segment_bytes - after.segment_bytes
     );
     assert_all_read_what_they_would(&bench);
-    let read = bench.read_for(bench.log.segments(), "b", Position::default());
+    let read = bench.read_for(bench.wal.segments(), "b", Position::default());
     assert_eq!(times(&read), (0..200).step_by(10).collect::<Vec<_>>());
     // Once `b` catches up, the rewritten segments are deleted like any other.
     bench.acknowledge_all("b");
     bench.release();
-    assert_eq!(bench.log.segments().count(), 0);
+    assert_eq!(bench.wal.segments().count(), 0);
 }
 
 #[test]
@@ -236,29 +236,29 @@ fn what_a_cursor_may_need_in_full_stays() {
     let tries = |change: fn(&mut Bench)| {
         let mut bench = lagging();
         change(&mut bench);
-        let bytes = bench.log.segments().bytes();
+        let bytes = bench.wal.segments().bytes();
         let count = thin_all(&mut bench);
-        assert_eq!(count == 0, bench.log.segments().bytes() == bytes);
+        assert_eq!(count == 0, bench.wal.segments().bytes() == bytes);
         count
     };
     assert!(tries(|_| {}) > 0);
     let thinned = tries(|bench| {
-        let end = bench.log.end();
-        bench.log.cursors_mut().begin_backfill("b", end);
+        let end = bench.wal.end();
+        bench.wal.cursors_mut().begin_backfill("b", end);
     });
     assert_eq!(thinned, 0, "a backfill needs every record");
     let thinned = tries(|bench| {
-        bench.log.cursors_mut().remove("a", 5);
-        bench.log.cursors_mut().expire(10, 1);
+        bench.wal.cursors_mut().remove("a", 5);
+        bench.wal.cursors_mut().expire(10, 1);
     });
     assert_eq!(thinned, 0, "an unknown name may be a renamed endpoint's");
-    assert!(tries(|bench| assert!(bench.log.cursors_mut().rename("a", "other"))) > 0);
+    assert!(tries(|bench| assert!(bench.wal.cursors_mut().rename("a", "other"))) > 0);
     let thinned = tries(|bench| {
-        bench.log.cursors_mut().add("d", Position::default());
+        bench.wal.cursors_mut().add("d", Position::default());
         for name in ["a", "c"] {
-            bench.log.cursors_mut().remove(name, 5);
+            bench.wal.cursors_mut().remove(name, 5);
         }
-        bench.log.cursors_mut().expire(10, 1);
+        bench.wal.cursors_mut().expire(10, 1);
     });
     assert_eq!(thinned, 0, "no endpoint has acknowledged a whole segment");
 }
@@ -267,14 +267,14 @@ fn what_a_cursor_may_need_in_full_stays() {
 fn a_segment_with_a_moving_cursor_is_not_thinned() {
     let mut bench = lagging();
     let third = bench.appended[30].0;
-    assert_eq!(bench.log.thinnable(), None, "seen for the first time");
-    bench.log.cursors_mut().advance("b", third, third);
-    let found = bench.log.thinnable().unwrap();
+    assert_eq!(bench.wal.thinnable(), None, "seen for the first time");
+    bench.wal.cursors_mut().advance("b", third, third);
+    let found = bench.wal.thinnable().unwrap();
     assert!(found.segment > third.segment, "{found:?}");
     // A segment that is deleted while it is being rewritten must not come back.
     bench.acknowledge_all("b");
     bench.release();
-    assert!(!bench.log.hold_segment(found.segment));
+    assert!(!bench.wal.hold_segment(found.segment));
 }
 
 /// An endpoint that asks for all older records (`start_at: oldest`) is added while a segment is
@@ -282,19 +282,20 @@ fn a_segment_with_a_moving_cursor_is_not_thinned() {
 #[test]
 fn a_new_backfill_cancels_thinning() {
     let mut bench = lagging();
-    let found = (0..9).find_map(|_| bench.log.thinnable()).unwrap();
-    let (begin, end) = (bench.log.begin(), bench.log.end());
-    assert!(bench.log.hold_segment(found.segment));
-    bench.log.thinned(None);
-    bench.log.cursors_mut().add("new", begin);
-    bench.log.cursors_mut().begin_backfill("new", end);
-    assert!(!bench.log.hold_segment(found.segment));
+    let found = (0..9).find_map(|_| bench.wal.thinnable()).unwrap();
+    let begin = bench.wal.begin();
+    let end = bench.wal.end();
+    assert!(bench.wal.hold_segment(found.segment));
+    bench.wal.thinned(None);
+    bench.wal.cursors_mut().add("new", begin);
+    bench.wal.cursors_mut().begin_backfill("new", end);
+    assert!(!bench.wal.hold_segment(found.segment));
     assert_eq!(thin_all(&mut bench), 0);
     // Once the new endpoint has read past the segment, it no longer needs all of its records, so
     // the segment can be rewritten.
     let behind = Position::new(found.segment + 1, 0);
-    bench.log.cursors_mut().advance("new", behind, behind);
-    assert!(bench.log.hold_segment(found.segment));
+    bench.wal.cursors_mut().advance("new", behind, behind);
+    assert!(bench.wal.hold_segment(found.segment));
 }
 
 /// A cursor that advances within other segments does not delay rewriting this segment without the
@@ -302,16 +303,16 @@ fn a_new_backfill_cancels_thinning() {
 #[test]
 fn a_cursor_moving_elsewhere_does_not_delay_thinning() {
     let mut bench = lagging();
-    let segments = bench.log.segments().count() as u64;
-    let first = bench.log.begin().segment;
+    let segments = bench.wal.segments().count() as u64;
+    let first = bench.wal.begin().segment;
     let at = |segment| Position { segment, offset: 0 };
     let second = at(first + 1);
-    bench.log.cursors_mut().advance("b", second, second);
-    bench.log.cursors_mut().add("far", Position::default());
-    assert_eq!(bench.log.thinnable(), None);
+    bench.wal.cursors_mut().advance("b", second, second);
+    bench.wal.cursors_mut().add("far", Position::default());
+    assert_eq!(bench.wal.thinnable(), None);
     let moved = at(first + 2);
-    bench.log.cursors_mut().advance("far", moved, moved);
-    let found = bench.log.thinnable().unwrap();
+    bench.wal.cursors_mut().advance("far", moved, moved);
+    let found = bench.wal.thinnable().unwrap();
     assert!(found.segment >= first + 2 && found.segment < first + segments);
     assert_eq!(found.done, ["a".into(), "c".into()].into());
 }
@@ -319,9 +320,9 @@ fn a_cursor_moving_elsewhere_does_not_delay_thinning() {
 #[test]
 fn an_unfinished_copy_is_discarded() {
     let mut bench = lagging();
-    while bench.log.thinnable().is_none() {}
+    while bench.wal.thinnable().is_none() {}
     let mut thinning = Thinning::new(dir(), {
-        let info = *bench.log.segments().iter().next().unwrap();
+        let info = *bench.wal.segments().iter().next().unwrap();
         Thinnable {
             segment: info.segment,
             data_end: info.data_end,
@@ -351,7 +352,7 @@ fn a_damaged_segment_stays_as_it_is() {
     let mut bytes = bench.file(1);
     bytes[at + 40] ^= 1;
     bench.storage.set(&segment_path(1), bytes.clone());
-    let segments = bench.log.segments().count();
+    let segments = bench.wal.segments().count();
     assert_eq!(thin_all(&mut bench), segments - 1);
     assert_eq!(bench.storage.get(&segment_path(1)), Some(bytes));
 }

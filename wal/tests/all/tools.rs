@@ -1,4 +1,4 @@
-//! Tests the reports of the log tools, and the result of removing old records, against what was
+//! Tests the reports of the WAL tools, and the result of removing old records, against what was
 //! appended.
 
 use crate::common::*;
@@ -19,7 +19,7 @@ use ringscrape_wal::tools::{cursors, log_dirs, segments};
 use std::path::Path;
 use std::sync::Arc;
 
-/// A log of `count` scrapes, a second apart from 1,000 ms on, in several segments.
+/// A WAL of `count` scrapes, a second apart from 1,000 ms on, in several segments.
 pub fn filled(count: u32, salt: u64) -> Bench {
     let mut bench = Bench::new(LogOptions {
         segment_bytes_max: 6_000,
@@ -73,7 +73,7 @@ proptest! {
         let acknowledged = acknowledged.min(count);
         let low_water = match bench.appended.get(acknowledged as usize) {
             Some((position, _)) => *position,
-            None => bench.log.end(),
+            None => bench.wal.end(),
         };
         set.add("a", low_water);
         bench.save(&set);
@@ -150,7 +150,8 @@ fn one_segment_can_go_whole_or_to_quarantine() {
 #[test]
 fn damage_is_named_and_the_rest_counted() {
     let bench = filled(60, 8);
-    let (first, last) = (bench.appended[3].0, bench.appended[59].0);
+    let first = bench.appended[3].0;
+    let last = bench.appended[59].0;
     assert!(first.segment < last.segment);
     let mut bytes = bench.file(first.segment);
     bytes[first.offset as usize + 20] ^= 1;
@@ -174,7 +175,7 @@ fn damage_is_named_and_the_rest_counted() {
 }
 
 #[test]
-fn a_log_is_found_from_any_folder_above() {
+fn a_wal_is_found_from_any_folder_above() {
     let bench = filled(3, 9);
     for path in ["/", "/wal", "/wal/shard-000"] {
         let found = log_dirs(&bench.storage, Path::new(path)).unwrap();
@@ -204,7 +205,7 @@ fn a_cap_is_announced_before_it_takes_anything() {
         salt: 3,
         ..LogOptions::default()
     });
-    bench.configure(&["a", "b"], bench.log.begin());
+    bench.configure(&["a", "b"], bench.wal.begin());
     let mut alarms = CapAlarms::default();
     let mut warned = Vec::new();
     let mut appended = 0;
@@ -214,15 +215,15 @@ fn a_cap_is_announced_before_it_takes_anything() {
             appended += 1;
         }
         bench.flush();
-        // Endpoint `b` keeps up with the log, while endpoint `a` falls behind.
+        // Endpoint `b` keeps up with the WAL, while endpoint `a` falls behind.
         bench.acknowledge_all("b");
         bench.release();
-        for alarm in alarms.update(&bench.log.cap_uses(appended)) {
+        for alarm in alarms.update(&bench.wal.cap_uses(appended)) {
             assert!(alarm.raised && *alarm.used.endpoint == *"a", "{alarm:?}");
             assert_eq!(alarm.used.cap, Cap::Bytes);
             warned.push((appended, alarm.used.ratio));
         }
-        let deletions = bench.log.retention(appended);
+        let deletions = bench.wal.retention(appended);
         if let Some(deletion) = deletions.first() {
             break *deletion;
         }
@@ -240,7 +241,7 @@ fn a_cap_is_announced_before_it_takes_anything() {
     // The age limit is compared with the age of each endpoint's backlog. Only endpoint `a` has a
     // backlog.
     let age = |now_ms: i64, endpoint: &str| {
-        let uses = bench.log.cap_uses(now_ms);
+        let uses = bench.wal.cap_uses(now_ms);
         let found = uses
             .iter()
             .find(|used| *used.endpoint == *endpoint && used.cap == Cap::Age);

@@ -112,7 +112,9 @@ impl Agent {
             .iter()
             .any(|word| word.starts_with("--config.file"))
         {
-            (agent.arguments).push("--web.enable-remote-write-receiver".to_owned());
+            agent
+                .arguments
+                .push("--web.enable-remote-write-receiver".to_owned());
         }
         agent
     }

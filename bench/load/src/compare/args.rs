@@ -120,7 +120,7 @@ pub struct Arguments {
     /// Time between the 12 answers that are recorded of each program.
     #[arg(long, value_name = "DURATION", default_value = "5s", value_parser = parse_duration)]
     pub(super) record_interval: Duration,
-    /// In the `real` scenarios, let all targets of a program give its answers unchanged.
+    /// In the `real` scenarios, let all targets of a program give its responses unchanged.
     #[arg(long)]
     pub(super) alike: bool,
 }
@@ -152,7 +152,7 @@ impl Choices {
 impl FromArgMatches for Choices {
     fn from_arg_matches(matches: &ArgMatches) -> Result<Self, clap::Error> {
         let names = matches.get_raw(SCENARIOS).into_iter().flatten();
-        let choices = names.filter_map(|name| Choice::all().find(|one| *name == *one.name()));
+        let choices = names.filter_map(|name| Choice::all().find(|choice| *name == *choice.name()));
         Ok(Self(choices.collect()))
     }
 
@@ -191,7 +191,7 @@ mod tests {
         let mut all = Vec::from_iter(Choice::all());
         all.reverse();
         assert_eq!(
-            chosen(all.iter().map(|one| one.name()).collect()),
+            chosen(all.iter().map(|choice| choice.name()).collect()),
             Some(all)
         );
         let usual = vec![Choice::Generated(Scenario::Wide)];

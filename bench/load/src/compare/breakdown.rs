@@ -67,7 +67,7 @@ pub struct BreakdownArgs {
 pub struct Arguments {
     #[command(flatten)]
     args: BreakdownArgs,
-    /// Replay the answers that `load record` put into this directory. May be repeated.
+    /// Replay the responses that `load record` put into this directory. May be repeated.
     #[arg(long, value_name = "PATH", conflicts_with_all = ["series", "profile", "unlike"])]
     pages: Vec<PathBuf>,
 }
@@ -153,7 +153,8 @@ fn markdown(counts: &[u64; Class::ALL.len()], cpu_ns: f64) -> String {
     let mut out = String::from("| Where | ns per sample | share |\n|---|---:|---:|\n");
     for ((_, name), count) in Class::ALL.iter().zip(counts) {
         let share = *count as f64 / total;
-        let (ns, percent) = (share * cpu_ns, share * 100.0);
+        let ns = share * cpu_ns;
+        let percent = share * 100.0;
         let _infallible = writeln!(out, "| {name} | {ns:.1} | {percent:.1} % |");
     }
     out
@@ -191,7 +192,8 @@ mod tests {
     #[test]
     fn shares_add_up_to_the_cpu_time() {
         let mut counts = [0; Class::ALL.len()];
-        (counts[0], counts[11]) = (30, 10);
+        counts[0] = 30;
+        counts[11] = 10;
         let text = markdown(&counts, 200.0);
         assert!(
             text.contains("| kernel: network | 150.0 | 75.0 % |"),

@@ -1,8 +1,8 @@
-//! Profiles ringscrape under load to find the share of CPU time spent on the write-ahead log.
+//! Profiles ringscrape under load to find the share of CPU time spent on the WAL.
 //!
-//! A stack counts as log work if its innermost ringscrape function belongs to the log, or if the
-//! kernel is working on a file. So library calls that the log makes to copy or allocate count, but
-//! other ringscrape code that the log calls back does not.
+//! A stack counts as WAL work if its innermost ringscrape function belongs to the WAL, or if the
+//! kernel is working on a file. So library calls that the WAL makes to copy or allocate count, but
+//! other ringscrape code that the WAL calls back does not.
 
 use std::path::Path;
 use std::time::Duration;
@@ -12,17 +12,17 @@ use super::classes::{Stack, has_prefix, stacks};
 use super::perf::{self, Unwinding};
 use crate::error::Error;
 
-/// How many call stacks were sampled, and how many of them were in the write-ahead log.
+/// How many call stacks were sampled, and how many of them were in the WAL.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) struct StackCounts {
     pub(super) all: u64,
-    pub(super) log: u64,
+    pub(super) wal: u64,
 }
 
 impl StackCounts {
-    /// The share of the sampled stacks that were in the write-ahead log, from 0 to 1.
+    /// The share of the sampled stacks that were in the WAL, from 0 to 1.
     pub(super) fn share(&self) -> f64 {
-        self.log as f64 / self.all.max(1) as f64
+        self.wal as f64 / self.all.max(1) as f64
     }
 }
 
@@ -74,23 +74,23 @@ fn of_perf(text: &str) -> StackCounts {
     let is_log = |stack: &&Stack<'_>| {
         stack.thread.starts_with(FILE_THREAD)
             || (stack.in_kernel && stack.functions.iter().any(|name| has_prefix(name, FILES)))
-            || is_in_log(&stack.functions)
+            || is_in_wal(&stack.functions)
     };
     StackCounts {
         all: all.len() as u64,
-        log: all.iter().filter(is_log).count() as u64,
+        wal: all.iter().filter(is_log).count() as u64,
     }
 }
 
-/// Whether the innermost of a stack's ringscrape functions belongs to the write-ahead log.
-fn is_in_log(stack: &[&str]) -> bool {
-    const LOG: &[&str] = &["ringscrape_wal::", "ringscrape_shard::log::", "crc32c::"];
+/// Whether the innermost of a stack's ringscrape functions belongs to the WAL.
+fn is_in_wal(stack: &[&str]) -> bool {
+    const WAL: &[&str] = &["ringscrape_wal::", "ringscrape_shard::log::", "crc32c::"];
     // Trait methods are printed as `<Type as Trait>::method`.
     let mut names = stack
         .iter()
         .map(|name| name.trim_start_matches(['<', '&', '*']));
     let own = names.find(|name| has_prefix(name, &["ringscrape_", "crc32c::"]));
-    own.is_some_and(|name| has_prefix(name, LOG))
+    own.is_some_and(|name| has_prefix(name, WAL))
 }
 
 #[cfg(test)]
@@ -98,7 +98,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn log_stacks_are_counted() {
+    fn wal_stacks_are_counted() {
         let text = "\
 shard-0-1 \n\t 10 __memmove_avx512\n\t 11 <ringscrape_wal::frame::X as rkyv::Y>::f\n\t 12 \
 ringscrape_shard::x\n\n\
@@ -110,7 +110,7 @@ shard-0-1 \n\t 10 ringscrape_shard::logger::x\n\n\
 shard-0-1 \n\t 10 crc32c::hw::x\n\n\
 shard-0-1 \n\t 10 malloc\n\n";
         let counts = of_perf(text);
-        assert_eq!((counts.all, counts.log), (8, 4));
+        assert_eq!((counts.all, counts.wal), (8, 4));
         assert_eq!(counts.share(), 0.5);
         assert_eq!(of_perf("").share(), 0.0);
     }

@@ -150,7 +150,8 @@ mod tests {
     #[test]
     fn shares_of_cores() {
         let stat = "cpu  9 9 9 9\ncpu0 1 0 1 6 2 0 0 0 7 0\ncpu1 10 0 10 70 10 0 0 3 0 0\n";
-        let (zero, one) = (read_core(stat, "cpu0 "), read_core(stat, "cpu1 "));
+        let zero = read_core(stat, "cpu0 ");
+        let one = read_core(stat, "cpu1 ");
         let times = |idle, stolen, total| CoreTimes {
             idle,
             stolen,

@@ -7,10 +7,10 @@ use std::sync::{Arc, Barrier};
 use std::time::{Duration, Instant};
 
 use super::agents::{self, Agent};
-use super::figures::{ColdStart, Run, Window};
 use super::log_cpu;
 use super::machine::CoreTimes;
 use super::scenario::Setting;
+use super::stats::{ColdStart, Run, Window};
 use super::{CompareArgs, Planned};
 use crate::error::Error;
 use crate::fleet::{self, Fleet, FleetArgs};
@@ -83,7 +83,7 @@ impl Bench {
         let sink_args = SinkArgs {
             listen: ([127, 0, 0, 1], 0).into(),
             expect_targets: u64::from(fleet_args.targets),
-            // Recorded answers differ in their numbers of series, and the sink knows them.
+            // Recorded responses differ in their numbers of series, and the sink knows them.
             expect_series: match (bodies, &load.rule) {
                 (Some(_), _) => 0,
                 (None, Some(_)) => RAW_SERIES,
@@ -102,7 +102,8 @@ impl Bench {
         let start_sink = || Sink::verifying(&sink_args, expected.clone());
         let sink = start_sink()?;
         let second = load.second_endpoint.then(start_sink).transpose()?;
-        let (config, scrape_config) = (dir.join("config.yml"), dir.join("scrape.yml"));
+        let config = dir.join("config.yml");
+        let scrape_config = dir.join("scrape.yml");
         let mut text = fleet::config(&fleet_args, bodies, &file_sd, None);
         let jobs = (agent.setting == Setting::Relay).then(|| std::mem::take(&mut text));
         if agent.setting == Setting::Rules {
@@ -127,7 +128,7 @@ impl Bench {
         // vmagent, which reads this file, scrapes only text and refuses `scrape_protocols`.
         let as_text = fleet::config(
             &fleet_args,
-            bodies.filter(|it| !it.protobuf),
+            bodies.filter(|bodies| !bodies.protobuf),
             &file_sd,
             None,
         );
@@ -157,7 +158,8 @@ impl Bench {
                 rules.display()
             ));
         }
-        let (log, started) = (dir.join("agent.log"), Instant::now());
+        let log = dir.join("agent.log");
+        let started = Instant::now();
         let process = Process::start(&agent.name, agent.program(), &arguments, log, load.core)?;
         Ok(Bench {
             sender: jobs
@@ -169,7 +171,9 @@ impl Bench {
             process,
             started,
             targets: u64::from(fleet_args.targets),
-            aggregated: (load.rule.as_ref())
+            aggregated: load
+                .rule
+                .as_ref()
                 .map(|_| u64::from(fleet_args.series) + AUTOMATIC_SERIES),
             timeout: 2 * fleet_args.scrape_interval + TIMEOUT,
         })
@@ -228,10 +232,14 @@ impl Bench {
     /// Measures the agent's throughput and resource use over the next `length` of time.
     pub(super) fn window(&mut self, length: Duration) -> Result<Window, Error> {
         self.sink.window()?;
-        let (before, then) = (self.process.usage(), Instant::now());
+        let before = self.process.usage();
+        let then = Instant::now();
         let cores = CoreTimes::of_all();
         let scraped = |bench: &Self| match bench.aggregated {
-            Some(samples) => (bench.fleet.report(None)).map(|own| Some(own.completed * samples)),
+            Some(samples) => bench
+                .fleet
+                .report(None)
+                .map(|report| Some(report.completed * samples)),
             None => Ok(None),
         };
         let scraped_before = scraped(self)?;
@@ -264,7 +272,8 @@ fn start_sender(jobs: &str, relay: SocketAddr, dir: &Path) -> Result<Process, Er
     let queue = "queue_config: {max_samples_per_send: 2000, capacity: 10000, min_shards: 4, \
                  max_shards: 4}";
     let endpoint = format!("remote_write: [{{url: 'http://{relay}/api/v1/write', {queue}}}]\n");
-    let (config, data) = (dir.join("sender.yml"), dir.join("sender"));
+    let config = dir.join("sender.yml");
+    let data = dir.join("sender");
     fleet::write(&config, &format!("{jobs}{endpoint}"))?;
     // Only a second round finds the folder.
     let _ = std::fs::remove_dir_all(&data);
@@ -312,7 +321,8 @@ pub(super) fn run(
     bench.pause(args.warmup)?;
     let begin = Instant::now();
     let length = Duration::from_secs(args.window_seconds.into());
-    let (mut windows, mut outside_shards) = (Vec::new(), Vec::new());
+    let mut windows = Vec::new();
+    let mut outside_shards = Vec::new();
     let mut anonymous_bytes = Vec::new();
     for _ in 0..args.windows {
         let threads = bench.process.cpu_of_all_and_shards();

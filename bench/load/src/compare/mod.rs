@@ -7,7 +7,6 @@ pub mod breakdown;
 pub mod catch_up;
 mod classes;
 pub mod drill;
-mod figures;
 mod generated;
 mod log_cpu;
 mod machine;
@@ -18,6 +17,7 @@ pub mod saturate;
 mod scenario;
 mod search;
 mod setup;
+mod stats;
 mod table;
 
 use std::process::ExitCode;
@@ -34,15 +34,15 @@ use crate::{output, sys};
 #[doc(hidden)]
 pub use args::Arguments;
 pub use args::CompareArgs;
-use figures::Figures;
-pub use figures::{ColdStart, Measured, Window};
 pub use machine::Machine;
 pub use scenario::Scenario;
+use stats::AgentStats;
+pub use stats::{ColdStart, Measured, Window};
 
 use agents::Agent;
-use figures::Run;
 use scenario::Choice;
 use setup::WorkDir;
+use stats::Run;
 
 /// The results of a comparison, as written by `--report`.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
@@ -123,8 +123,10 @@ pub fn command(arguments: Arguments) -> Result<ExitCode, Error> {
         };
         loads.extend(named.into_iter().map(|load| (choice, load)));
     }
-    let (machine, mut scenarios) = (Machine::here(), Vec::new());
-    let (mut tables, mut is_verified) = (String::new(), true);
+    let machine = Machine::here();
+    let mut scenarios = Vec::new();
+    let mut tables = String::new();
+    let mut is_verified = true;
     for (choice, (name, folders)) in loads {
         let planned = match choice {
             Choice::Generated(scenario) => scenario.plan(args),
@@ -167,8 +169,9 @@ pub fn command(arguments: Arguments) -> Result<ExitCode, Error> {
 }
 
 /// The [`Measurements`] of one load as JSON, with the keys that this type has no field for.
-fn reported(planned: &Planned, arguments: &Arguments, results: &[Figures]) -> Value {
-    let (fleet, args) = (&planned.fleet, &arguments.common);
+fn reported(planned: &Planned, arguments: &Arguments, results: &[AgentStats]) -> Value {
+    let fleet = &planned.fleet;
+    let args = &arguments.common;
     let mut load = json!(Measurements {
         scenario: planned.name.clone(),
         targets: fleet.targets,
@@ -196,8 +199,9 @@ fn compare(
     agents: &[Agent],
     arguments: &Arguments,
     work_dir: &WorkDir,
-) -> Result<Vec<Figures>, Error> {
-    let (fleet, args) = (&planned.fleet, &arguments.common);
+) -> Result<Vec<AgentStats>, Error> {
+    let fleet = &planned.fleet;
+    let args = &arguments.common;
     let mut runs: Vec<Vec<Run>> = agents.iter().map(|_| Vec::new()).collect();
     let at_once = if arguments.side_by_side {
         agents.len()
@@ -241,7 +245,7 @@ fn compare(
             command: agent.command(),
             ..Measured::of(&agent.name, runs, series)
         };
-        Figures::of(measured, runs, series)
+        AgentStats::of(measured, runs, series)
     });
     Ok(results.collect())
 }
@@ -254,10 +258,10 @@ mod tests {
     fn a_report_has_more_keys_than_its_public_type_and_is_read_as_that() {
         let arguments = Arguments::from(CompareArgs::default());
         let planned = Scenario::Churn.plan(&arguments.common);
-        let results = [Some(0.5), None].map(|outside_shards| Figures {
+        let results = [Some(0.5), None].map(|outside_shards| AgentStats {
             outside_shards,
             anonymous_mib: 2.0,
-            ..Figures::default()
+            ..AgentStats::default()
         });
         let load = reported(&planned, &arguments, &results);
         assert_eq!(load["agents"][0]["outside_shards"], 0.5);

@@ -38,7 +38,8 @@ impl Pages {
         let mut paths = args.pages.clone();
         if paths.is_empty() {
             let others = args.choices.0.contains(&Choice::Replayed(Replay::Others));
-            let (interval, dir) = (args.record_interval, work_dir.of("recorded-pages"));
+            let interval = args.record_interval;
+            let dir = work_dir.of("recorded-pages");
             paths.push(record_installed(&args.programs, others, interval, &dir)?);
         }
         let all = replay::program_folders(&paths)?;
@@ -75,7 +76,7 @@ pub(super) fn plan(
     folders: &[PathBuf],
     args: &Arguments,
 ) -> Result<Planned, Error> {
-    output::note(&format!("{name}: preparing the targets' answers …"));
+    output::note(&format!("{name}: preparing the targets' responses …"));
     let recording = Arc::new(Recording::read(folders, args.alike)?);
     let usual = match scenario {
         Replay::Others => (SERIES_MAX / recording.series_per_target(1)).clamp(1, TARGETS),
@@ -107,10 +108,10 @@ pub(super) fn plan(
 
 /// Makes up a company, and prepares the bodies of its targets.
 pub(super) fn company(name: String, args: &CompareArgs) -> Planned {
-    output::note(&format!("{name}: preparing the targets' answers …"));
+    output::note(&format!("{name}: preparing the targets' responses …"));
     let company = Company::new(args.targets.unwrap_or(company::TARGETS));
     let mut fleet = FleetArgs {
-        targets: company.seats(),
+        targets: company.positions(),
         scrape_interval: args.scrape_interval.unwrap_or(Duration::from_secs(15)),
         cache_mib: CACHE_MIB,
         ..FleetArgs::default()

@@ -213,7 +213,8 @@ fn step(mut bench: Bench, args: &SaturateArgs, interval: Duration) -> Result<Ste
     let _ = bench.cold_start();
     bench.pause(args.warmup)?;
     let third = args.step / 3;
-    let (served, before) = (bench.fleet.report(None)?, bench.sink.stats()?);
+    let served = bench.fleet.report(None)?;
+    let before = bench.sink.stats()?;
     let used = |bench: &Bench| {
         bench.process.usage().cpu_seconds() + process::usage_of("self").cpu_seconds()
     };

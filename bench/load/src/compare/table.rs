@@ -1,13 +1,18 @@
 //! Formats the results of several agents as a Markdown table, with their ratios to the first agent.
 
-use super::figures::Figures;
+use super::stats::AgentStats;
 use crate::fleet::{FleetArgs, Spread};
 use crate::output::{table_head, table_row};
 
 /// The table of one scenario.
-pub(super) fn markdown(name: &str, fleet: &FleetArgs, rounds: u32, agents: &[Figures]) -> String {
+pub(super) fn markdown(
+    name: &str,
+    fleet: &FleetArgs,
+    rounds: u32,
+    agents: &[AgentStats],
+) -> String {
     let Some((
-        Figures {
+        AgentStats {
             measured: first, ..
         },
         others,
@@ -40,7 +45,7 @@ pub(super) fn markdown(name: &str, fleet: &FleetArgs, rounds: u32, agents: &[Fig
 /// The row's title, the cell's text, and the number to compute ratios from, or NaN.
 type Cell = (&'static str, String, f64);
 
-fn column(all: &Figures) -> Vec<Cell> {
+fn column(all: &AgentStats) -> Vec<Cell> {
     let m = &all.measured;
     let text = |title, text: String| (title, text, f64::NAN);
     let number = |title, decimals: usize, value: f64| (title, format!("{value:.decimals$}"), value);
@@ -125,7 +130,7 @@ mod tests {
 
     #[test]
     fn every_row_has_a_cell_for_each_agent_and_ratio() {
-        let mut agents = [Figures::default(), Figures::default()];
+        let mut agents = [AgentStats::default(), AgentStats::default()];
         agents[1].measured.reason = "a|b".into();
         let text = markdown("x", &FleetArgs::default(), 2, &agents);
         let rows: Vec<_> = text.lines().filter(|line| line.starts_with('|')).collect();

@@ -1,10 +1,10 @@
-//! Prints the demo's figures, as a block redrawn in place on a terminal and as single lines
+//! Prints the demo's stats, as a block redrawn in place on a terminal and as single lines
 //! elsewhere.
 
 use std::fmt::Write as _;
 use std::time::Duration;
 
-use super::figures::{Figures, thousands};
+use super::stats::{DemoStats, thousands};
 use crate::error::Error;
 use crate::output;
 
@@ -19,17 +19,17 @@ impl Display {
         Display { live, lines: 0 }
     }
 
-    /// Prints the figures. `end` is the planned length of the run.
+    /// Prints the stats. `end` is the planned length of the run.
     ///
     /// # Errors
     /// `Io` when standard output is closed.
     pub(super) fn show(
         &mut self,
-        figures: &Figures,
+        stats: &DemoStats,
         elapsed: Duration,
         end: Duration,
     ) -> Result<(), Error> {
-        let block = render(figures, elapsed, end, self.live);
+        let block = render(stats, elapsed, end, self.live);
         if !self.live {
             return output::print(&block);
         }
@@ -43,24 +43,29 @@ impl Display {
     }
 }
 
-/// Formats the figures as a multi-line block if `live`, and as one line otherwise.
-fn render(figures: &Figures, elapsed: Duration, end: Duration, live: bool) -> String {
-    let (sink, fleet, usage) = (&figures.sink, &figures.fleet, figures.usage);
+/// Formats the stats as a multi-line block if `live`, and as one line otherwise.
+fn render(stats: &DemoStats, elapsed: Duration, end: Duration, live: bool) -> String {
+    let sink = &stats.sink;
+    let fleet = &stats.fleet;
+    let usage = stats.usage;
     let per = |amount: f64, count: u64, decimals: usize| match count {
         0 => "-".to_owned(),
         _ => format!("{:.decimals$}", amount / count as f64),
     };
-    let (elapsed, end) = (elapsed.as_secs(), end.as_secs());
+    let elapsed = elapsed.as_secs();
+    let end = end.as_secs();
     let seen = thousands(sink.completeness.targets_seen);
-    let rate = thousands(figures.samples_per_second as u64);
+    let rate = thousands(stats.samples_per_second as u64);
     let samples = thousands(sink.samples);
     let cpu = per(usage.cpu_seconds() * 1e6, sink.samples, 2);
     let mib = usage.resident_bytes as f64 / f64::from(1 << 20);
     let series_bytes = per(usage.resident_bytes as f64, sink.series, 0);
-    let (p50, p99) = (sink.lag.p50_ms, sink.lag.p99_ms);
+    let p50 = sink.lag.p50_ms;
+    let p99 = sink.lag.p99_ms;
     let percent = |share| format!("{:.2} %", share * 100.0);
-    let matched = figures.matched.map_or("-".into(), percent);
-    let (found, findings) = (sink.findings, sink.findings.summary());
+    let matched = stats.matched.map_or("-".into(), percent);
+    let found = sink.findings;
+    let findings = sink.findings.summary();
     if !live {
         return format!(
             "{elapsed:>3} s  {seen} targets  {rate} samples/s  {samples} verified  \
@@ -87,7 +92,7 @@ fn render(figures: &Figures, elapsed: Duration, end: Duration, live: bool) -> St
         wire = sink.wire_bytes_per_sample,
         user = usage.user_seconds,
         system = usage.system_seconds,
-        load = figures.cores * 100.0,
+        load = stats.cores * 100.0,
         series = thousands(sink.series),
         gaps = found.gaps + found.lost_scrapes,
         duplicates = found.duplicates_identical + found.duplicates_different,
@@ -101,10 +106,12 @@ mod tests {
 
     #[test]
     fn block_is_stable_in_height_and_line_is_one() {
-        let (first, mut later) = (Figures::default(), Figures::default());
-        (later.sink.samples, later.matched) = (u64::MAX, Some(0.5));
+        let first = DemoStats::default();
+        let mut later = DemoStats::default();
+        later.sink.samples = u64::MAX;
+        later.matched = Some(0.5);
         let time = Duration::from_secs(60);
-        let height = |figures, live| render(figures, time, time, live).lines().count();
+        let height = |stats, live| render(stats, time, time, live).lines().count();
         assert_eq!(height(&later, true), height(&first, true));
         assert_eq!(height(&first, false), 1);
     }

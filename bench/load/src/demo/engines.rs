@@ -5,7 +5,7 @@ use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
-use super::figures;
+use super::stats;
 use crate::error::Error;
 use crate::http::client;
 use crate::process::{self, Process, Usage};
@@ -130,7 +130,7 @@ impl Engines {
             let body = client::get(engine.listen, "/metrics").ok()?;
             text.push_str(&String::from_utf8_lossy(&body));
         }
-        figures::matched_share(&text)
+        stats::matched_share(&text)
     }
 
     /// Stops the ringscrape processes one by one, so that the remaining ones take over the targets.

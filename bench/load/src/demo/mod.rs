@@ -3,7 +3,7 @@
 
 mod display;
 mod engines;
-mod figures;
+mod stats;
 
 use std::io::IsTerminal as _;
 use std::net::SocketAddr;
@@ -21,7 +21,7 @@ use crate::units::{parse_duration, parse_percent};
 use crate::{output, sys};
 use display::Display;
 use engines::Engines;
-use figures::Figures;
+use stats::DemoStats;
 
 /// Run a self-contained demo with simulated targets and a verifying receiver.
 ///
@@ -129,15 +129,15 @@ fn watch(
     output::print(&format!(
         "{} targets x {} series every {:?}, verified at the receiver\n\
              {}: {} (try /targets and /metrics)\n",
-        figures::thousands(u64::from(args.targets)),
-        figures::thousands(u64::from(args.series)),
+        stats::thousands(u64::from(args.targets)),
+        stats::thousands(u64::from(args.series)),
         args.scrape_interval,
         if args.nodes == 1 { "engine" } else { "nodes" },
         engines.urls().join(" ")
     ))?;
     let mut display = Display::new(live);
     let start = Instant::now();
-    let mut figures = Figures::since(start);
+    let mut stats = DemoStats::since(start);
     let pause = Duration::from_secs(if live { 1 } else { 5 });
     let mut next = start + Duration::from_secs(1);
     while start.elapsed() < args.duration && !sys::signalled() {
@@ -145,21 +145,21 @@ fn watch(
         std::thread::sleep(Duration::from_millis(50));
         if Instant::now() >= next {
             next += pause;
-            figures.update(sink.stats()?, fleet.report(None)?, engines.usage());
-            figures.matched = engines.matched();
-            display.show(&figures, start.elapsed(), args.duration)?;
+            stats.update(sink.stats()?, fleet.report(None)?, engines.usage());
+            stats.matched = engines.matched();
+            display.show(&stats, start.elapsed(), args.duration)?;
         }
     }
     let early = sys::signalled();
-    figures.matched = engines.matched().or(figures.matched);
+    stats.matched = engines.matched().or(stats.matched);
     let usage = engines.usage();
     let ended = engines.stop();
     // The ringscrape processes have stopped, so no more samples can arrive.
-    figures.update(sink.stop()?, fleet.stop()?, usage);
-    let mut reasons = reasons(&figures.sink, &figures.fleet);
+    stats.update(sink.stop()?, fleet.stop()?, usage);
+    let mut reasons = reasons(&stats.sink, &stats.fleet);
     reasons.extend(ended.err().map(|error| error.to_string()));
-    display.show(&figures, start.elapsed(), args.duration)?;
-    verdict(&figures, &reasons, early)?;
+    display.show(&stats, start.elapsed(), args.duration)?;
+    verdict(&stats, &reasons, early)?;
     Ok(if reasons.is_empty() {
         ExitCode::SUCCESS
     } else {
@@ -183,10 +183,10 @@ fn reasons(sink: &SinkReport, fleet: &FleetReport) -> Vec<String> {
     reasons
 }
 
-fn verdict(figures: &Figures, reasons: &[String], early: bool) -> Result<(), Error> {
-    let Figures { sink, fleet, .. } = figures;
+fn verdict(stats: &DemoStats, reasons: &[String], early: bool) -> Result<(), Error> {
+    let DemoStats { sink, fleet, .. } = stats;
     let undelivered = fleet.completed.saturating_sub(sink.completeness.slots_seen);
-    let samples = figures::thousands(sink.samples);
+    let samples = stats::thousands(sink.samples);
     let mut text = if reasons.is_empty() {
         format!(
             "verified: {samples} samples, 0 gaps, 0 duplicates, 0 wrong values{}\n",

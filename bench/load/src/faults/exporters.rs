@@ -80,7 +80,8 @@ impl Exporters {
 
     fn scrape(&mut self, request: &Request<'_>) -> Option<Scrape> {
         let (url, target) = request.path.strip_prefix('/')?.split_once('/')?;
-        let (url, target) = (url.parse().ok()?, target.parse().ok()?);
+        let url = url.parse().ok()?;
+        let target = target.parse().ok()?;
         let (node, rollout) = sender(request)?;
         let number = self
             .active
@@ -104,7 +105,7 @@ impl Exporters {
 }
 
 impl Handler for Exporters {
-    fn answer(&mut self, request: &Request<'_>) -> Reply {
+    fn respond(&mut self, request: &Request<'_>) -> Reply {
         let Some(scrape) = self.scrape(request) else {
             return Reply::new("404 Not Found", "text/plain", b"");
         };

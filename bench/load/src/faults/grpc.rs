@@ -23,7 +23,8 @@ impl Gateway {
             .build()?;
         let listener = TcpListener::bind((host, 0))?;
         listener.set_nonblocking(true)?;
-        let (address, (_stop, stopped)) = (listener.local_addr()?, oneshot::channel());
+        let address = listener.local_addr()?;
+        let (_stop, stopped) = oneshot::channel();
         let listener = runtime.block_on(async { tokio::net::TcpListener::from_std(listener) })?;
         runtime.spawn(async move {
             while let Ok((stream, _)) = listener.accept().await {
@@ -50,7 +51,8 @@ async fn forward(
     mut reply: SendResponse<Bytes>,
     proxy: SocketAddr,
 ) -> Option<()> {
-    let ((head, mut stream), mut body) = (request.into_parts(), Vec::new());
+    let (head, mut stream) = request.into_parts();
+    let mut body = Vec::new();
     while let Some(chunk) = stream.data().await {
         let chunk = chunk.ok()?;
         stream.flow_control().release_capacity(chunk.len()).ok()?;

@@ -192,7 +192,9 @@ impl Node {
         if !peers.is_empty() {
             arguments.push(format!("--cluster.join-addresses={}", peers.join(",")));
         }
-        (self.starts, self.started, self.rollout) = (self.starts + 1, now(), rollout);
+        self.starts += 1;
+        self.started = now();
+        self.rollout = rollout;
         let log = site.dir.join(format!("node-{number}.{}.log", self.starts));
         self.process = Some(Process::start(
             &format!("node-{number}"),
@@ -222,7 +224,7 @@ impl Node {
         self.is_running() && client::get(self.web, "/-/ready").is_ok()
     }
 
-    /// Fetches the node's `/metrics`. If the node does not answer, the previous text is kept.
+    /// Fetches the node's `/metrics`. If the node does not respond, the previous text is kept.
     pub(super) fn poll(&mut self) {
         if self.process.is_some()
             && !self.paused
@@ -286,7 +288,8 @@ impl Node {
 
     /// Stops the node for good. Its disk is deleted once the process has exited.
     pub(super) fn leave(&mut self) {
-        (self.wanted, self.leaving) = (false, true);
+        self.wanted = false;
+        self.leaving = true;
         self.stop();
     }
 
@@ -303,7 +306,9 @@ impl Node {
     fn bury(&mut self) {
         self.former = self.counted();
         self.metrics.clear();
-        (self.process, self.stopping, self.paused) = (None, None, false);
+        self.process = None;
+        self.stopping = None;
+        self.paused = false;
         if self.leaving {
             let _ = fs::remove_dir_all(self.dir.join("disk/data"));
         }

@@ -84,7 +84,9 @@ pub(super) fn play(
     let site = Site {
         program: program.map_err(Error::io("find this program"))?,
         dir: dir.to_owned(),
-        proxy: gateway.as_ref().map_or(address(1), |own| own.address),
+        proxy: gateway
+            .as_ref()
+            .map_or(address(1), |gateway| gateway.address),
         otlp,
     };
     let count = faults
@@ -271,7 +273,8 @@ impl Stage {
             self.pause_briefly()?;
         }
         self.idle(QUIET)?;
-        (self.evidence.epoch, self.evidence.end) = (epoch, now());
+        self.evidence.epoch = epoch;
+        self.evidence.end = now();
         self.idle(DRAIN)?;
         self.evidence.counted = self.counted().with(before, u64::saturating_sub);
         self.evidence.faults.sort_by_key(|fault| fault.from);

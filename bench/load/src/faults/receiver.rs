@@ -39,7 +39,7 @@ pub(super) fn start(program: &Path, address: SocketAddr, dir: &Path) -> Result<P
 }
 
 #[derive(Deserialize)]
-struct Answer {
+struct PlannedResponse {
     data: Data,
 }
 
@@ -60,7 +60,7 @@ type Stored = (Series, Vec<(Ms, f64)>);
 /// The raw samples of the last `seconds`, with times since the Unix epoch.
 pub(super) fn stored(address: SocketAddr, seconds: u32) -> Result<Vec<Stored>, Error> {
     let path = format!("/api/v1/query?query=%7Bjob%3D%22drill%22%7D%5B{seconds}s%5D");
-    let answer: Answer = output::fetch(address, &path)?;
+    let response: PlannedResponse = output::fetch(address, &path)?;
     let read = |row: Row| {
         let series = Series::of(|name| row.metric.get(name).map(String::as_str))?;
         let sample = |(at, value): &(f64, String)| {
@@ -68,7 +68,7 @@ pub(super) fn stored(address: SocketAddr, seconds: u32) -> Result<Vec<Stored>, E
         };
         Some((series, row.values.iter().map(sample).collect()))
     };
-    Ok(answer.data.result.into_iter().filter_map(read).collect())
+    Ok(response.data.result.into_iter().filter_map(read).collect())
 }
 
 /// Forwards remote write and records the outcome, with times since the Unix epoch.
@@ -183,7 +183,7 @@ fn decode(body: &[u8]) -> Option<Vec<(Series, Sample)>> {
 }
 
 impl Handler for Proxy {
-    fn answer(&mut self, request: &Request<'_>) -> Reply {
+    fn respond(&mut self, request: &Request<'_>) -> Reply {
         let Some((node, _)) = sender(request) else {
             return Reply::new("401 Unauthorized", "text/plain", b"");
         };

@@ -136,14 +136,14 @@ pub struct FleetArgs {
 pub struct Arguments {
     #[command(flatten)]
     fleet: FleetArgs,
-    /// Replay the answers that `load record` put into this directory. May be repeated.
+    /// Replay the responses that `load record` put into this directory. May be repeated.
     ///
     /// The targets take turns among the programs, and differ as hosts do. Give `load sink` the
     /// same --pages and --alike.
     #[arg(long, value_name = "PATH", help_heading = "Recorded pages")]
     #[arg(conflicts_with_all = ["series", "profile", "unlike", "format", "prerender"])]
     pages: Vec<PathBuf>,
-    /// With --pages, let all targets of a program give its answers unchanged.
+    /// With --pages, let all targets of a program give its responses unchanged.
     #[arg(long, requires = "pages", help_heading = "Recorded pages")]
     alike: bool,
     /// With --pages, also offer protobuf, and ask for it in the generated configuration.
@@ -180,7 +180,7 @@ impl FleetArgs {
         let bodies = Bodies::new(recording, targets, protobuf, bytes_max);
         if !bodies.is_complete {
             output::note(&format!(
-                "fleet: the answers take more than {} MiB; the rest is written for each scrape, \
+                "fleet: the responses take more than {} MiB; the rest is written for each scrape, \
                  which costs much CPU",
                 self.cache_mib
             ));

@@ -149,14 +149,16 @@ fn run_with(args: &FleetArgs, bodies: Option<Arc<Bodies>>) -> Result<ExitCode, E
     let end = Instant::now() + args.duration;
     let absent = (f64::from(args.targets) * args.absent_percent / 100.0).ceil() as usize;
     let list = args.file_sd.as_ref().filter(|_| absent > 0);
-    let (mut turn, mut due) = (0, Instant::now() + args.absent_for);
+    let mut turn = 0;
+    let mut due = Instant::now() + args.absent_for;
     while !sys::signalled() && Instant::now() < end && !fleet.thread.has_ended() {
         std::thread::sleep(Duration::from_millis(50));
         if let Some(path) = list
             && Instant::now() >= due
         {
             sd::write_whole(path, &sd::without(&fleet.file_sd, absent, turn))?;
-            (turn, due) = (turn + 1, due + args.absent_for);
+            turn += 1;
+            due += args.absent_for;
         }
     }
     let report = fleet.stop()?;

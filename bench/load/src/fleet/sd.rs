@@ -92,14 +92,15 @@ pub(super) fn path(target: u32) -> String {
 /// All targets in the JSON that file_sd and http_sd share.
 pub(super) fn file_sd(args: &FleetArgs, bodies: Option<&Bodies>, listeners: &Listeners) -> String {
     let closed = listeners.closed.as_ref().map(|closed| closed.1);
-    file_sd_at(args, bodies, (&listeners.addresses, closed), 0)
+    file_sd_at(args, bodies, &listeners.addresses, closed, 0)
 }
 
 /// Like [`file_sd`], after `step` steps of a company's rollouts.
 pub(super) fn file_sd_at(
     args: &FleetArgs,
     bodies: Option<&Bodies>,
-    (open, closed): (&[SocketAddr], Option<SocketAddr>),
+    open: &[SocketAddr],
+    closed: Option<SocketAddr>,
     step: u64,
 ) -> String {
     let company = bodies.and_then(|bodies| bodies.recording.company.as_ref());
@@ -110,7 +111,9 @@ pub(super) fn file_sd_at(
             Some(closed) if args.faults.refuses(target) => closed,
             _ => open[target as usize % open.len()],
         };
-        let number = company.map_or(args.first_target + target, |it| it.target(target, step));
+        let number = company.map_or(args.first_target + target, |company| {
+            company.target(target, step)
+        });
         let labels = match bodies.map(|bodies| &bodies.recording) {
             None => format!("\"instance\":\"{}\",", instance(number)),
             Some(recording) => recording
@@ -255,7 +258,7 @@ mod tests {
         let mut absent = Vec::new();
         for turn in 0..4 {
             let left = read(&without(&list, 2, turn));
-            absent.extend(all.iter().filter(|one| !left.contains(one)).cloned());
+            absent.extend(all.iter().filter(|value| !left.contains(value)).cloned());
         }
         assert_eq!(absent, all);
     }

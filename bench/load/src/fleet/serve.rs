@@ -1,4 +1,4 @@
-//! Answers a scrape request with the target's next body, or with its injected fault.
+//! Responds to a scrape request with the target's next body, or with its injected fault.
 
 use std::collections::HashMap;
 use std::net::SocketAddr;
@@ -35,7 +35,7 @@ struct Target {
     arrivals: Vec<u32>,
 }
 
-/// Answers the HTTP requests to the simulated targets.
+/// Serves the HTTP requests to the simulated targets.
 pub(super) struct FleetHandler {
     args: FleetArgs,
     /// The bodies to replay. Without them, bodies are generated.
@@ -131,7 +131,7 @@ impl FleetHandler {
         Duration::from_nanos(wall_ns().saturating_sub(self.start_ns))
     }
 
-    /// Replaces a company's targets whose time has come. The old ones still answer, because agents
+    /// Replaces a company's targets whose time has come. The old ones still respond, because agents
     /// differ in how soon they notice.
     fn roll_out(&mut self) {
         let bodies = self.bodies.as_deref();
@@ -143,13 +143,13 @@ impl FleetHandler {
             return;
         }
         self.step = step;
-        let targets = company.seats() + company.replaced(step);
+        let targets = company.positions() + company.replaced(step);
         self.targets.resize_with(targets as usize, Target::default);
-        self.file_sd = sd::file_sd_at(&self.args, bodies, (&self.addresses, None), step);
+        self.file_sd = sd::file_sd_at(&self.args, bodies, &self.addresses, None, step);
         if let Some(path) = &self.args.file_sd
             && let Err(error) = sd::write_whole(path, &self.file_sd)
         {
-            output::note(&format!("fleet: a rollout is put off: {error}"));
+            output::note(&format!("fleet: a rollout is postponed: {error}"));
         }
     }
 
@@ -199,7 +199,7 @@ impl FleetHandler {
             Some(bodies) => {
                 let protobuf = contains(request.headers.accept, b"vnd.google.protobuf");
                 let response =
-                    bodies.response(number, (n, (wall_ns() / 1_000_000) as i64), protobuf, gzip);
+                    bodies.response(number, n, (wall_ns() / 1_000_000) as i64, protobuf, gzip);
                 Reply {
                     rest: Some(response.chunks.into()),
                     token: token(number, response.body_bytes),
@@ -307,7 +307,7 @@ impl FleetHandler {
 }
 
 impl Handler for FleetHandler {
-    fn answer(&mut self, request: &Request<'_>) -> Reply {
+    fn respond(&mut self, request: &Request<'_>) -> Reply {
         let (path, query) = request.path.split_once('?').unwrap_or((request.path, ""));
         if request.method != "GET" {
             return Reply::new("405 Method Not Allowed", "text/plain", b"GET only\n");
@@ -360,7 +360,7 @@ fn response(
 ) -> Reply {
     let host = unlike.then(|| body::host(target));
     let mut front = Vec::with_capacity(512);
-    body::front(target, n, format, host.as_deref(), &mut front);
+    body::prefix(target, n, format, host.as_deref(), &mut front);
     let (before, back, back_len) = if gzip {
         let (before, back) = gzip_around(&front, &rest);
         (before, back, 8)
@@ -382,7 +382,7 @@ fn response(
     head.extend_from_slice(b"\r\n\r\n");
     head.extend_from_slice(&before);
     Reply {
-        front: head,
+        head,
         rest: Some(rest.bytes),
         back,
         back_len,

@@ -1,4 +1,4 @@
-//! Makes a blocking request to a local address and returns the answer.
+//! Makes a blocking request to a local address and returns the response.
 
 use std::io::{Read as _, Write as _};
 use std::net::{SocketAddr, TcpStream};
@@ -17,13 +17,13 @@ pub(crate) fn get(address: SocketAddr, path: &str) -> Result<Vec<u8>, Error> {
     get_within(address, path, TIMEOUT)
 }
 
-/// Like [`get`], and waits this long for the answer.
+/// Like [`get`], and waits this long for the response.
 pub(crate) fn get_within(
     address: SocketAddr,
     path: &str,
     wait: Duration,
 ) -> Result<Vec<u8>, Error> {
-    match send_within(address, ("GET", path), "", &[], wait)? {
+    match send_within(address, "GET", path, "", &[], wait)? {
         (200, body) => Ok(body),
         (status, _) => Err(Error::Http {
             url: format!("http://{address}{path}"),
@@ -43,12 +43,13 @@ pub(crate) fn send(
     headers: &str,
     body: &[u8],
 ) -> Result<(u16, Vec<u8>), Error> {
-    send_within(address, (method, path), headers, body, TIMEOUT)
+    send_within(address, method, path, headers, body, TIMEOUT)
 }
 
 fn send_within(
     address: SocketAddr,
-    (method, path): (&str, &str),
+    method: &str,
+    path: &str,
     headers: &str,
     body: &[u8],
     wait: Duration,
@@ -67,17 +68,17 @@ fn send_within(
     stream
         .write_all(&[request.as_bytes(), body].concat())
         .map_err(io)?;
-    let mut answer = Vec::new();
+    let mut reply = Vec::new();
     stream
         .take(BODY_BYTES_MAX)
-        .read_to_end(&mut answer)
+        .read_to_end(&mut reply)
         .map_err(io)?;
     let mut headers = [httparse::EMPTY_HEADER; 64];
     let mut response = httparse::Response::new(&mut headers);
-    match response.parse(&answer) {
+    match response.parse(&reply) {
         Ok(httparse::Status::Complete(head)) => {
             let status = response.code.unwrap_or_default();
-            Ok((status, answer.split_off(head)))
+            Ok((status, reply.split_off(head)))
         }
         _ => Err(fail("no HTTP response".into())),
     }

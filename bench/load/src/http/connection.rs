@@ -9,7 +9,7 @@ use super::stream::Stream;
 /// A reply in up to three parts, so that shared bodies are never copied.
 pub(crate) struct Reply {
     /// Status line, headers and the first bytes of the body.
-    pub(crate) front: Vec<u8>,
+    pub(crate) head: Vec<u8>,
     /// The shared middle of the body.
     pub(crate) rest: Option<Arc<[u8]>>,
     /// The last bytes of the body.
@@ -62,10 +62,10 @@ impl Reply {
         Reply::of(front)
     }
 
-    /// A reply whose bytes are all in `front`.
+    /// A reply whose bytes are all in `head`.
     pub(crate) fn of(front: Vec<u8>) -> Reply {
         Reply {
-            front,
+            head: front,
             rest: None,
             back: [0; 8],
             back_len: 0,
@@ -76,7 +76,7 @@ impl Reply {
     }
 
     fn len(&self) -> usize {
-        self.front.len() + self.rest.as_ref().map_or(0, |rest| rest.len()) + self.back_len
+        self.head.len() + self.rest.as_ref().map_or(0, |rest| rest.len()) + self.back_len
     }
 }
 
@@ -122,7 +122,7 @@ impl Connection {
         let total = reply.len();
         let (end, pause) = match reply.delivery {
             Delivery::Plain | Delivery::Late(_) => (total, None),
-            Delivery::Cut => (reply.front.len() + (total - reply.front.len()) / 2, None),
+            Delivery::Cut => (reply.head.len() + (total - reply.head.len()) / 2, None),
             Delivery::Dribble(pause) => ((sent + total / 16 + 1).min(total), Some(pause)),
             Delivery::HangUp => return Sent::Over,
         };
@@ -150,14 +150,16 @@ impl Connection {
 
     fn write(&mut self, reply: &Reply, sent: usize, end: usize) -> io::Result<usize> {
         let parts: [&[u8]; 3] = [
-            &reply.front,
+            &reply.head,
             reply.rest.as_deref().unwrap_or_default(),
             &reply.back[..reply.back_len],
         ];
         let mut slices = [IoSlice::new(&[]), IoSlice::new(&[]), IoSlice::new(&[])];
-        let (mut start, mut used) = (0, 0);
+        let mut start = 0;
+        let mut used = 0;
         for part in parts {
-            let (from, to) = (sent.max(start), end.min(start + part.len()));
+            let from = sent.max(start);
+            let to = end.min(start + part.len());
             if from < to {
                 slices[used] = IoSlice::new(&part[from - start..to - start]);
                 used += 1;

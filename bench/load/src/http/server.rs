@@ -1,4 +1,4 @@
-//! Accepts connections and answers their requests through a handler, on one thread with epoll.
+//! Accepts connections and serves their requests through a handler, on one thread with epoll.
 //!
 //! Idle connections hold no buffer. Waking the thread costs more than handling a small request, so
 //! under load the loop sleeps between polls (`Settings::coalesce`) and handles requests in batches.
@@ -22,8 +22,8 @@ use crate::sys::{self, Epoll, Event, HUNG_UP, Interest, READABLE, WRITABLE};
 
 /// What a server does with its requests.
 pub(crate) trait Handler {
-    /// Answers one request.
-    fn answer(&mut self, request: &Request<'_>) -> Reply;
+    /// Responds to one request.
+    fn respond(&mut self, request: &Request<'_>) -> Reply;
     /// Called when the reply with this token has been written completely.
     fn completed(&mut self, token: u64);
 }
@@ -119,7 +119,8 @@ impl<H: Handler> Server<'_, H> {
                 .wait(&mut events, self.timeout_ms())
                 .map_err(Error::io("wait for sockets"))?;
             for event in &events[..count] {
-                let (ready, token) = (event.events(), event.data());
+                let ready = event.events();
+                let token = event.data();
                 if token < LISTENERS_MAX {
                     self.accept(token as usize);
                 } else {
@@ -250,13 +251,13 @@ impl<H: Handler> Server<'_, H> {
                 // In the usual case one read yields one whole request, which is parsed in the
                 // scratch buffer without copying.
                 let scratch = std::mem::take(&mut self.scratch);
-                self.answer(slot, &scratch[..length], arrival_ns);
+                self.respond(slot, &scratch[..length], arrival_ns);
                 self.scratch = scratch;
             } else {
                 connection.input.extend_from_slice(&self.scratch[..length]);
                 if connection.input.len() >= connection.wanted {
                     let input = std::mem::take(&mut connection.input);
-                    self.answer(slot, &input, arrival_ns);
+                    self.respond(slot, &input, arrival_ns);
                 }
             }
             let reading = matches!(
@@ -271,13 +272,13 @@ impl<H: Handler> Server<'_, H> {
         }
     }
 
-    /// Answers the first request in `bytes` and buffers the bytes that follow it.
-    fn answer(&mut self, slot: usize, bytes: &[u8], arrival_ns: u64) {
+    /// Responds to the first request in `bytes` and buffers the bytes that follow it.
+    fn respond(&mut self, slot: usize, bytes: &[u8], arrival_ns: u64) {
         let mut reply;
         let rest = match parse(bytes, self.settings.body_bytes_max, arrival_ns) {
             Parsed::Complete(request, used) => {
                 let close = request.headers.close;
-                reply = self.handler.answer(&request);
+                reply = self.handler.respond(&request);
                 reply.close |= close;
                 &bytes[used..]
             }
@@ -354,20 +355,20 @@ impl<H: Handler> Server<'_, H> {
                     return self.close(slot);
                 }
                 self.set_interest(slot, READABLE);
-                self.answer_pipelined(slot);
+                self.respond_to_pipelined(slot);
             }
         }
     }
 
     /// Handles a pipelined request, if one is buffered.
-    fn answer_pipelined(&mut self, slot: usize) {
+    fn respond_to_pipelined(&mut self, slot: usize) {
         let Some(connection) = self.connections[slot].as_mut() else {
             return;
         };
         connection.state = State::Reading;
         if !connection.input.is_empty() {
             let input = std::mem::take(&mut connection.input);
-            self.answer(slot, &input, wall_ns());
+            self.respond(slot, &input, wall_ns());
         }
     }
 }

@@ -1,6 +1,7 @@
 //! Measures what a long list of targets costs ringscrape: its first list, a change, and reloads.
 //!
-//! The targets are scraped once a day and refuse connections, so the figures are those of listing.
+//! The targets are scraped once a day and refuse connections, so the measurements are those of
+//! listing.
 
 mod sources;
 
@@ -69,7 +70,8 @@ impl Addresses {
 /// # Errors
 /// The addresses leave the loopback network, or ringscrape fails or does not finish a step.
 pub fn run(arguments: Arguments) -> Result<ExitCode, Error> {
-    let (first_ip, most) = (arguments.first_ip, arguments.targets.iter().max());
+    let first_ip = arguments.first_ip;
+    let most = arguments.targets.iter().max();
     let last_ip = first_ip
         .to_bits()
         .saturating_add((most.unwrap_or(&0) + NEW) / 16);
@@ -78,7 +80,8 @@ pub fn run(arguments: Arguments) -> Result<ExitCode, Error> {
         return Err(Error::Invalid(text));
     }
     // While these ports are held, no program can listen on them at all addresses, and be scraped.
-    let (mut held, mut ports) = (Vec::new(), [0; 16]);
+    let mut held = Vec::new();
+    let mut ports = [0; 16];
     for port in &mut ports {
         let listener = TcpListener::bind((first_ip, 0)).map_err(Error::io("reserve a port"))?;
         *port = listener
@@ -119,7 +122,8 @@ impl Run {
     ) -> Result<Self, Error> {
         let dir = tempfile::tempdir().map_err(Error::io("create a temporary folder"))?;
         let source = Source::new(kind, dir.path(), addresses.clone(), count)?;
-        let (config, web) = (dir.path().join("config.yml"), process::free_address(0)?);
+        let config = dir.path().join("config.yml");
+        let web = process::free_address(0)?;
         std::fs::write(&config, "{}").map_err(Error::io("write the configuration"))?;
         let arguments = [
             "run".to_owned(),
@@ -179,8 +183,11 @@ impl Run {
 
     /// Takes an action, waits until the shards have `expected` targets, and prints a row.
     fn measure(&mut self, step: &str, expected: u32, action: sources::Action) -> Result<(), Error> {
-        let (began, before, web) = (Instant::now(), self.engine.usage(), self.web);
-        let (is_over, mut metrics_wait) = (AtomicBool::new(false), Duration::ZERO);
+        let began = Instant::now();
+        let before = self.engine.usage();
+        let web = self.web;
+        let is_over = AtomicBool::new(false);
+        let mut metrics_wait = Duration::ZERO;
         let probe = |path, pause| {
             let mut longest = Duration::ZERO;
             while !is_over.load(Relaxed) {
@@ -224,7 +231,7 @@ impl Run {
             } else if began.elapsed() > STEP_TIMEOUT {
                 return Err(Error::Child(format!("a step took over {STEP_TIMEOUT:?}")));
             }
-            // Ask less often as time passes, because the answers cost the process CPU too.
+            // Ask less often as time passes, because the responses cost the process CPU too.
             std::thread::sleep((began.elapsed() / 20).max(Duration::from_millis(5)));
         }
         Ok(())

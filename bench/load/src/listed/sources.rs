@@ -78,7 +78,8 @@ impl Source {
 
     /// Prepares a change that removes targets all over the list and appends new ones.
     pub(super) fn change(&self) -> Result<Action, Error> {
-        let (count, step) = (self.count, self.count / GONE);
+        let count = self.count;
+        let step = self.count / GONE;
         let is_gone = |n: &u32| n.is_multiple_of(step) && n / step < GONE;
         match &self.place {
             Place::File(path) => {
@@ -119,8 +120,11 @@ fn write_file(path: &Path, addresses: &Addresses, targets: &[u32]) -> Result<(),
 }
 
 fn pod(addresses: &Addresses, n: u32) -> String {
-    let (address, app) = (addresses.of(n), n / GROUP_TARGETS);
-    let (ip, port, node) = (address.ip(), address.port(), n % 5_000);
+    let address = addresses.of(n);
+    let app = n / GROUP_TARGETS;
+    let ip = address.ip();
+    let port = address.port();
+    let node = n % 5_000;
     format!(
         "{{\"metadata\":{{\"name\":\"app-{app}-{n}\",\"namespace\":\"n\",\
          \"uid\":\"{n:08x}-0000-4000-8000-{n:012x}\",\
@@ -131,12 +135,13 @@ fn pod(addresses: &Addresses, n: u32) -> String {
     )
 }
 
-/// Starts a server that answers each list with `count` pods, and keeps each watch open.
+/// Starts a server that responds to each list with `count` pods, and keeps each watch open.
 fn serve(addresses: Addresses, count: u32) -> io::Result<Place> {
     let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0))?;
-    let (address, (begun, watches)) = (listener.local_addr()?, mpsc::channel());
+    let address = listener.local_addr()?;
+    let (begun, watches) = mpsc::channel();
     let mut open = Vec::new();
-    let mut answer = move |stream: TcpStream| {
+    let mut response = move |stream: TcpStream| {
         let lines = BufReader::new(&stream).lines().map_while(Result::ok);
         let head = String::from_iter(lines.take_while(|line| !line.is_empty()));
         let mut out = BufWriter::with_capacity(1 << 16, &stream);
@@ -158,12 +163,12 @@ fn serve(addresses: Addresses, count: u32) -> io::Result<Place> {
         out.write_all(b"]}")?;
         out.flush()
     };
-    // ringscrape asks again if an answer fails.
+    // ringscrape asks again if a response fails.
     std::thread::spawn(move || {
         listener
             .incoming()
             .flatten()
-            .for_each(|one| drop(answer(one)))
+            .for_each(|stream| drop(response(stream)))
     });
     Ok(Place::Server(address, watches))
 }

@@ -80,7 +80,8 @@ fn pod(name: &'static str, labels: Labels, index: usize, out: &mut Vec<Sample>) 
     let id = scatter(index as u64);
     let other = scatter(id);
     let app = APPS[(id % 6) as usize];
-    let (rack, host) = (index % 64, index / 64 % 250);
+    let rack = index % 64;
+    let host = index / 64 % 250;
     let node = format!("ip-10-{rack}-{host}.eu-west-1.compute.internal");
     let common = vec![
         ("namespace", NAMESPACES[index % 6].to_owned()),

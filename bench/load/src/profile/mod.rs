@@ -70,7 +70,8 @@ fn fit(series: usize, make: impl Fn(usize) -> Vec<Family>) -> Vec<Family> {
     let total = |families: &[Family]| families.iter().map(|f| f.samples.len()).sum::<usize>();
     // The number of series grows about linearly with the number of devices, so trying two sizes
     // gives a good first guess.
-    let (one, nine) = (total(&make(1)), total(&make(9)));
+    let one = total(&make(1));
+    let nine = total(&make(9));
     let slope = ((nine - one) / 8).max(1);
     let mut size = (series.saturating_sub(one) / slope).max(1);
     let mut families = make(size);

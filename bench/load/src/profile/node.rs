@@ -172,8 +172,8 @@ pub(super) fn families(size: usize) -> Vec<Family> {
 
 fn samples(name: &'static str, labels: Labels, size: usize) -> Vec<Sample> {
     let plain = |labels| Sample::new(name, labels);
-    let many = |one: &dyn Fn(usize) -> Vec<(&'static str, String)>| {
-        (0..size).map(|i| plain(one(i))).collect::<Vec<_>>()
+    let many = |labels_at: &dyn Fn(usize) -> Vec<(&'static str, String)>| {
+        (0..size).map(|i| plain(labels_at(i))).collect::<Vec<_>>()
     };
     match labels {
         Labels::None => vec![plain(Vec::new())],
@@ -201,7 +201,8 @@ fn samples(name: &'static str, labels: Labels, size: usize) -> Vec<Sample> {
             ]
         }),
         Labels::Collector => many(&|i| {
-            let (round, name) = (i / COLLECTORS.len(), COLLECTORS[i % COLLECTORS.len()]);
+            let round = i / COLLECTORS.len();
+            let name = COLLECTORS[i % COLLECTORS.len()];
             let value = if round == 0 {
                 name.into()
             } else {

@@ -1,4 +1,4 @@
-//! Records successive answers of real exporters, for a fleet to replay.
+//! Records successive responses of real exporters, for a fleet to replay.
 //!
 //! `curl` does the requests, so that every kind of TLS, proxy and credentials is at hand.
 
@@ -11,7 +11,7 @@ use std::time::{Duration, Instant};
 use clap::Args;
 
 use crate::error::Error;
-use crate::replay::{ANSWER_BYTES_MAX, ANSWERS_MAX, Format, Program, plain_name};
+use crate::replay::{Format, Program, RESPONSE_BYTES_MAX, RESPONSES_MAX, plain_name};
 use crate::units::parse_duration;
 use crate::{output, sys};
 
@@ -24,11 +24,11 @@ pub struct RecordArgs {
     /// Directory in which each URL gets a new directory with its name.
     #[arg(long, value_name = "PATH", default_value = "pages")]
     pub into: PathBuf,
-    /// Number of answers to record of each URL.
+    /// Number of responses to record of each URL.
     #[arg(long, default_value_t = 12)]
-    #[arg(value_parser = clap::value_parser!(u32).range(1..=i64::from(ANSWERS_MAX)))]
+    #[arg(value_parser = clap::value_parser!(u32).range(1..=i64::from(RESPONSES_MAX)))]
     pub answers: u32,
-    /// Time between two answers.
+    /// Time between two responses.
     #[arg(long, value_name = "DURATION", default_value = "10s", value_parser = parse_duration)]
     pub interval: Duration,
     /// File with options for curl, such as `cacert`, `user` or `header`. See `curl --config`.
@@ -36,7 +36,7 @@ pub struct RecordArgs {
     pub curl_config: Option<PathBuf>,
 }
 
-/// A metrics page, and the folder for its answers.
+/// A metrics page, and the folder for its responses.
 struct Source {
     url: String,
     folder: PathBuf,
@@ -87,15 +87,15 @@ fn host_of(url: &str) -> &str {
     authority.rsplit('@').next().unwrap_or_default()
 }
 
-/// Records `answers` answers of each source, and calls `between` after each round.
+/// Records `responses` responses of each source, and calls `between` after each round.
 fn record(
     sources: &[Source],
-    answers: u32,
+    responses: u32,
     interval: Duration,
     between: &mut dyn FnMut(),
 ) -> Result<(), Error> {
     let start = Instant::now();
-    for number in 0..answers {
+    for number in 0..responses {
         sleep_until(start + interval * number)?;
         for source in sources {
             for format in Format::ALL {
@@ -107,7 +107,7 @@ fn record(
     for source in sources {
         let program = Program::read(&source.folder)?;
         output::note(&format!(
-            "{}: {} series; {} answers in text and {} in protobuf",
+            "{}: {} series; {} responses in text and {} in protobuf",
             source.folder.display(),
             program.series.len(),
             program.range(Format::Text).len(),
@@ -129,7 +129,7 @@ fn sleep_until(end: Instant) -> Result<(), Error> {
 }
 
 impl Source {
-    /// Saves an answer as it was sent. Saves nothing if the exporter does not offer protobuf.
+    /// Saves a response as it was sent. Saves nothing if the exporter does not offer protobuf.
     fn save(&self, number: u32, format: Format) -> Result<(), Error> {
         let accept = format!("Accept: {}, */*;q=0.1", format.content_type());
         let options = ["--header", &accept, "--header", "Accept-Encoding: gzip"];
@@ -143,7 +143,7 @@ impl Source {
         {
             return Err(Error::Http {
                 url: host_of(&self.url).to_owned(),
-                reason: format!("it answers with {content_type:?}; is this its metrics page?"),
+                reason: format!("it responds with {content_type:?}; is this its metrics page?"),
             });
         }
         let gzip = body.starts_with(&[0x1f, 0x8b, 8]);
@@ -160,7 +160,7 @@ fn curl(url: &str, config: Option<&Path>, options: &[&str]) -> Result<(String, V
     command
         .args(["--disable", "--silent", "--show-error", "--fail"])
         .args(["--location", "--globoff", "--max-time", "30"])
-        .args(["--max-filesize", &ANSWER_BYTES_MAX.to_string()])
+        .args(["--max-filesize", &RESPONSE_BYTES_MAX.to_string()])
         .args(["--write-out", "%{stderr}\n%{content_type}"])
         .args(options);
     if let Some(config) = config {

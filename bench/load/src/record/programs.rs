@@ -1,4 +1,4 @@
-//! Starts the real programs that are installed, keeps them busy, and records their answers.
+//! Starts the real programs that are installed, keeps them busy, and records their responses.
 
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
@@ -14,8 +14,8 @@ use crate::process::{self, Process};
 /// The programs that ringscrape was tuned on.
 pub(crate) const TUNED: [&str; 4] = ["node", "prometheus", "etcd", "victoria-metrics"];
 
-const ANSWERS: u32 = 12;
-/// The rounds of requests before the first answer is recorded. Many series appear on first use.
+const RESPONSES: u32 = 12;
+/// The rounds of requests before the first response is recorded. Many series appear on first use.
 const WARM_UP_ROUNDS: u32 = 4;
 const START_TIMEOUT: Duration = Duration::from_secs(180);
 
@@ -98,7 +98,7 @@ const FILES: [(&str, &str); 2] = [
 /// [`TUNED`], and with `others` the rest too. Returns the folder that holds the programs' folders.
 ///
 /// # Errors
-/// No program is found, or one does not start or answer.
+/// No program is found, or one does not start or respond.
 pub(crate) fn record_installed(
     folders: &[PathBuf],
     others: bool,
@@ -159,13 +159,13 @@ pub(crate) fn record_installed(
         keep_busy();
         sleep_until(Instant::now() + interval)?;
     }
-    let source = |one: &Running| Source {
-        url: format!("{}/metrics", one.base),
-        folder: dir.join(one.known.name),
-        curl_config: Some(one.curl_config.clone()),
+    let source = |running: &Running| Source {
+        url: format!("{}/metrics", running.base),
+        folder: dir.join(running.known.name),
+        curl_config: Some(running.curl_config.clone()),
     };
     let sources: Vec<Source> = running.iter().map(source).collect();
-    record(&sources, ANSWERS, interval, &mut keep_busy)?;
+    record(&sources, RESPONSES, interval, &mut keep_busy)?;
     Ok(dir.to_owned())
 }
 
@@ -247,7 +247,7 @@ impl Running {
         curl(&url, Some(&self.curl_config), options).map(drop)
     }
 
-    /// Waits until the program answers all its requests.
+    /// Waits until the program responds to all its requests.
     fn wait(&mut self) -> Result<(), Error> {
         let end = Instant::now() + START_TIMEOUT;
         for (path, body) in self.known.requests.iter().chain(&[("/metrics", "")]) {

@@ -7,9 +7,9 @@ use std::io::Write as _;
 use std::ops::Range;
 use std::sync::Arc;
 
-use super::company::{ANSWERS, Company};
+use super::company::{Company, REPLIES};
 use super::template::Writing;
-use super::{ANSWER, Format, Program, Recording};
+use super::{Format, Program, RESPONSE, Recording};
 use crate::body::{self, Encoder, SharedPart, gzip_around};
 use crate::scheme::{RESPONSES, place, responses_value};
 
@@ -26,7 +26,7 @@ pub(crate) struct Bodies {
     pub(crate) protobuf: bool,
     /// For each program, the level of compression that comes nearest to its own.
     levels: Vec<i32>,
-    /// By [`Bodies::owner`], or a company's seat, and index of the answer.
+    /// By [`Bodies::owner`], or a company's position, and index of the response.
     ready: HashMap<(u32, usize), SharedPart>,
     /// Whether `ready` has all bodies without timestamps. Others are written for each request.
     pub(crate) is_complete: bool,
@@ -69,7 +69,8 @@ impl Bodies {
         }
         let mut bytes = 0;
         for target in targets {
-            let (owner, program) = (bodies.owner(target), recording.program(target));
+            let owner = bodies.owner(target);
+            let program = recording.program(target);
             if program.is_stamped() || bodies.ready.contains_key(&(owner, 0)) {
                 continue;
             }
@@ -78,9 +79,11 @@ impl Bodies {
                 break;
             }
             let kept = program.kept(recording.host(target));
-            let answers = program.answers.iter().enumerate();
-            for (index, _) in answers.filter(|(_, one)| protobuf || one.format == Format::Text) {
-                let body = bodies.make(target, index, (&kept, "\n"), true);
+            let responses = program.responses.iter().enumerate();
+            for (index, _) in
+                responses.filter(|(_, response)| protobuf || response.format == Format::Text)
+            {
+                let body = bodies.make(target, index, &kept, "\n", true);
                 bytes += body.bytes.len();
                 bodies.ready.insert((owner, index), body);
             }
@@ -88,18 +91,19 @@ impl Bodies {
         bodies
     }
 
-    /// Prepares the bodies of a company's seats whose series stay the same.
+    /// Prepares the bodies of a company's positions whose series stay the same.
     fn prepare(&mut self, company: &Company, bytes_max: usize) {
-        let (mut encoder, mut bytes) = (Encoder::at_level(COMPANY_LEVEL), 0);
-        for seat in (0..company.seats()).filter(|seat| !company.lists_pods(*seat)) {
+        let mut encoder = Encoder::at_level(COMPANY_LEVEL);
+        let mut bytes = 0;
+        for position in (0..company.positions()).filter(|position| !company.lists_pods(*position)) {
             if bytes > bytes_max {
                 self.is_complete = false;
                 return;
             }
-            for index in 0..ANSWERS as usize {
-                let body = encoder.encode(&company.text(seat, index, (0, 0)), true);
+            for index in 0..REPLIES as usize {
+                let body = encoder.encode(&company.text(position, index, 0, 0), true);
                 bytes += body.bytes.len();
-                self.ready.insert((seat, index), body);
+                self.ready.insert((position, index), body);
             }
         }
     }
@@ -116,27 +120,30 @@ impl Bodies {
         &self,
         target: u32,
         index: usize,
-        (kept, line_end): (&[bool], &str),
+        kept: &[bool],
+        line_end: &str,
         accepts_gzip: bool,
     ) -> SharedPart {
-        let (program, host) = (self.recording.program(target), self.recording.host(target));
-        let answer = &program.answers[index];
-        let gzip = accepts_gzip && answer.gzip_bytes.is_some();
-        if let Some(own) = &answer.deflated
+        let program = self.recording.program(target);
+        let host = self.recording.host(target);
+        let response = &program.responses[index];
+        let gzip = accepts_gzip && response.gzip_bytes.is_some();
+        if let Some(own) = &response.deflated
             && gzip
             && !program.is_stamped()
             && host.is_as_recorded()
         {
             return own.clone();
         }
-        let (series, mut plain) = (&program.series, Vec::new());
+        let series = &program.series;
+        let mut plain = Vec::new();
         let writing = Writing {
             host,
             series,
             kept,
             line_end,
         };
-        answer.template.write(writing, &mut plain);
+        response.template.write(writing, &mut plain);
         let level = self.levels[target as usize % self.levels.len()];
         Encoder::at_level(level).encode(&plain, gzip)
     }
@@ -145,16 +152,17 @@ impl Bodies {
     pub(crate) fn response(
         &self,
         target: u32,
-        (n, now_ms): (u64, i64),
+        n: u64,
+        now_ms: i64,
         accepts_protobuf: bool,
         accepts_gzip: bool,
     ) -> Response {
         let line_end = &line_end(self.recording.is_stamped(target), now_ms);
         if let Some(company) = &self.recording.company {
-            let index = place(target, n, ANSWERS) as usize;
-            let ready = self.ready.get(&(company.seat(target), index));
+            let index = place(target, n, REPLIES) as usize;
+            let ready = self.ready.get(&(company.position(target), index));
             let rest = ready.filter(|_| accepts_gzip).cloned().unwrap_or_else(|| {
-                let text = company.text(target, index, (n, now_ms));
+                let text = company.text(target, index, n, now_ms);
                 Encoder::at_level(COMPANY_LEVEL).encode(&text, accepts_gzip)
             });
             let front = front(target, n, index, Format::Text, line_end);
@@ -170,13 +178,13 @@ impl Bodies {
         // Count among the targets of one program, so that they are at all places of the cycle.
         let number = target / self.levels.len() as u32;
         let index = range.start + place(number, n, range.len() as u32) as usize;
-        let is_compressed = program.answers[index].gzip_bytes.is_some();
+        let is_compressed = program.responses[index].gzip_bytes.is_some();
         let ready = self.ready.get(&(self.owner(target), index));
         let rest = match ready.filter(|_| accepts_gzip || !is_compressed) {
             Some(rest) => rest.clone(),
             None => {
                 let kept = program.kept(self.recording.host(target));
-                self.make(target, index, (&kept, line_end), accepts_gzip)
+                self.make(target, index, &kept, line_end, accepts_gzip)
             }
         };
         let front = front(target, n, index, format, line_end);
@@ -211,13 +219,17 @@ impl Response {
     }
 }
 
-/// The level at which the program's first answer gets the size that the program gave it, or nearly.
+/// The level at which the program's first response gets the size that the program gave it, or
+/// nearly.
 fn nearest_level(recording: &Recording, first_target: u32, program: &Program) -> i32 {
-    let (answer, host) = (&program.answers[0], recording.host(first_target));
-    let Some(wanted) = answer.gzip_bytes else {
+    let response = &program.responses[0];
+    let host = recording.host(first_target);
+    let Some(wanted) = response.gzip_bytes else {
         return 1;
     };
-    let (series, kept, mut plain) = (&program.series, &program.kept(host), Vec::new());
+    let series = &program.series;
+    let kept = &program.kept(host);
+    let mut plain = Vec::new();
     let line_end = &line_end(program.is_stamped(), 1 << 40);
     let writing = Writing {
         host,
@@ -225,7 +237,7 @@ fn nearest_level(recording: &Recording, first_target: u32, program: &Program) ->
         kept,
         line_end,
     };
-    answer.template.write(writing, &mut plain);
+    response.template.write(writing, &mut plain);
     let size = |level: i32| Encoder::at_level(level).encode(&plain, true).bytes.len();
     let nearest = (1..=7).min_by_key(|level| size(*level).abs_diff(wanted));
     nearest.unwrap_or(1)
@@ -239,16 +251,19 @@ fn line_end(is_stamped: bool, now_ms: i64) -> String {
 }
 
 /// The two series with which a response begins.
-fn front(target: u32, n: u64, answer: usize, format: Format, line_end: &str) -> Vec<u8> {
+fn front(target: u32, n: u64, response: usize, format: Format, line_end: &str) -> Vec<u8> {
     let mut out = Vec::with_capacity(256);
     if format == Format::Text {
-        body::front(target, n, body::Format::Text, None, &mut out);
-        let _ = write!(out, "# TYPE {ANSWER} gauge\n{ANSWER} {answer}{line_end}");
+        body::prefix(target, n, body::Format::Text, None, &mut out);
+        let _ = write!(
+            out,
+            "# TYPE {RESPONSE} gauge\n{RESPONSE} {response}{line_end}"
+        );
         return out;
     }
     for (name, value) in [
         (RESPONSES, responses_value(target, n)),
-        (ANSWER, answer as f64),
+        (RESPONSE, response as f64),
     ] {
         // A family of the type gauge, with one metric that has no labels.
         out.extend([name.len() as u8 + 17, 0x0a, name.len() as u8]);

@@ -1,4 +1,4 @@
-//! Splits a recorded answer in the delimited protobuf format into parts.
+//! Splits a recorded response in the delimited protobuf format into parts.
 //!
 //! Source of the field numbers: `io/prometheus/client/metrics.proto` of prometheus/client_model.
 //! Native buckets, exemplars and start timestamps are replayed as they are, and not verified.
@@ -21,7 +21,8 @@ pub(super) fn parse(
     body: &[u8],
     builder: &mut Builder<'_>,
 ) -> std::result::Result<Vec<Part>, String> {
-    let (mut reader, mut parts) = (Reader(body), Vec::new());
+    let mut reader = Reader(body);
+    let mut parts = Vec::new();
     while !reader.0.is_empty() {
         let offset = body.len() - reader.0.len();
         let message = reader.varint().and_then(|length| reader.bytes(length));
@@ -32,7 +33,8 @@ pub(super) fn parse(
 }
 
 fn fields(message: &[u8]) -> Result<Vec<Whole<'_>>> {
-    let (mut reader, mut all) = (Reader(message), Vec::new());
+    let mut reader = Reader(message);
+    let mut all = Vec::new();
     loop {
         let before = reader.0;
         let Some((number, field)) = reader.field()? else {
@@ -97,7 +99,8 @@ fn family(message: &[u8], builder: &mut Builder<'_>) -> Result<Part> {
         3 => 5,
         _ => 7,
     };
-    let (mut parts, mut series) = (Vec::new(), Vec::new());
+    let mut parts = Vec::new();
+    let mut series = Vec::new();
     for (number, field, bytes) in &all {
         let (4, Field::Bytes(message)) = (number, field) else {
             put_bytes(&mut parts, bytes);
@@ -127,13 +130,15 @@ struct Metric<'a, 'b> {
 
 impl Metric<'_, '_> {
     fn parse(&mut self, message: &[u8], values_field: u64) -> Result<Vec<Part>> {
-        let (all, mut parts) = (fields(message)?, Vec::new());
+        let all = fields(message)?;
+        let mut parts = Vec::new();
         for (number, field, bytes) in &all {
             let (1, Field::Bytes(pair)) = (number, field) else {
                 continue;
             };
             let pair = fields(pair)?;
-            let (name, value) = (bytes_of(&pair, 1), bytes_of(&pair, 2));
+            let name = bytes_of(&pair, 1);
+            let value = bytes_of(&pair, 2);
             self.labels.push((name.to_vec(), value.to_vec()));
             let Some(varying) = Varying::of(name, value) else {
                 put_bytes(&mut parts, bytes);
@@ -195,7 +200,8 @@ impl Metric<'_, '_> {
         let total = number_of(all, counts);
         let count = self.sample("_count", None, total);
         let sum = self.sample("_sum", None, number_of(all, &[2]));
-        let (mut parts, mut is_open) = (Vec::new(), is_histogram);
+        let mut parts = Vec::new();
+        let mut is_open = is_histogram;
         for whole in all {
             match whole {
                 (3, Field::Bytes(message), _) => {

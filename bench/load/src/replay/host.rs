@@ -47,7 +47,8 @@ const ADDRESSES: u32 = 1 << 22;
 const TO_ADDRESS: u32 = 40_503;
 const TO_TARGET: u32 = {
     // Newton's iteration doubles the number of right bits in each step.
-    let (mut inverse, mut step) = (TO_ADDRESS, 0);
+    let mut inverse = TO_ADDRESS;
+    let mut step = 0;
     while step < 4 {
         inverse = inverse.wrapping_mul(2u32.wrapping_sub(TO_ADDRESS.wrapping_mul(inverse)));
         step += 1;
@@ -58,7 +59,7 @@ const TO_TARGET: u32 = {
 /// The differences of one target.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub(crate) struct Host {
-    /// `None` for a target that gives the recorded answers unchanged.
+    /// `None` for a target that gives the recorded responses unchanged.
     seed: Option<u64>,
 }
 

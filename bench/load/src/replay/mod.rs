@@ -1,9 +1,9 @@
-//! Reads recorded answers of real exporters, which a fleet replays and a sink verifies.
+//! Reads recorded responses of real exporters, which a fleet replays and a sink verifies.
 //!
 //! A recording is a folder for each program, with files `NN.txt` and `NN.pb`, or `NN.txt.gz` and
 //! `NN.pb.gz` if the program compressed them. Target `t` replays program `t mod programs`, as a
 //! [`Host`] of its own. Each response begins with two series of the fleet: the response counter of
-//! [`crate::scheme`], and [`ANSWER`], from which the sink knows the value of every other series.
+//! [`crate::scheme`], and [`RESPONSE`], from which the sink knows the value of every other series.
 
 mod bodies;
 pub(crate) mod company;
@@ -27,14 +27,15 @@ pub(crate) use host::{Host, TARGET_LABELS, read_instance};
 use template::{Builder, Catalog, Template};
 pub(crate) use template::{Series, identity};
 
-/// The name of the series whose value is the index of the replayed answer in [`Program::answers`].
-pub(crate) const ANSWER: &str = "fleet_recorded_answer";
-/// The most answers that a recording has in one format.
-pub(crate) const ANSWERS_MAX: u32 = 100;
-/// The largest size of an answer, inflated.
-pub(crate) const ANSWER_BYTES_MAX: u64 = 256 << 20;
+/// The name of the series whose value is the index of the replayed response in
+/// [`Program::responses`].
+pub(crate) const RESPONSE: &str = "fleet_recorded_answer";
+/// The most responses that a recording has in one format.
+pub(crate) const RESPONSES_MAX: u32 = 100;
+/// The largest size of a response, inflated.
+pub(crate) const RESPONSE_BYTES_MAX: u64 = 256 << 20;
 
-/// The formats in which answers are recorded.
+/// The formats in which responses are recorded.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Format {
     Text,
@@ -54,7 +55,7 @@ impl Format {
         }
     }
 
-    /// The name of the file that holds answer `number`.
+    /// The name of the file that holds response `number`.
     pub(crate) fn file(self, number: u32, gzip: bool) -> String {
         let extension = match self {
             Format::Text => "txt",
@@ -64,30 +65,30 @@ impl Format {
     }
 }
 
-/// The recorded answers of some programs, or else the made-up ones of a company.
+/// The recorded responses of some programs, or else the made-up ones of a company.
 pub(crate) struct Recording {
     pub(crate) programs: Vec<Program>,
-    /// Whether all targets of a program give its answers unchanged.
+    /// Whether all targets of a program give its responses unchanged.
     alike: bool,
     pub(crate) company: Option<Company>,
 }
 
-/// The recorded answers of one program.
+/// The recorded responses of one program.
 pub(crate) struct Program {
     pub(crate) name: String,
-    /// The series of all answers.
+    /// The series of all responses.
     pub(crate) series: Vec<Series>,
-    /// The answers in text, followed by those in protobuf.
-    pub(crate) answers: Vec<Answer>,
+    /// The responses in text, followed by those in protobuf.
+    pub(crate) responses: Vec<RecordedResponse>,
 }
 
-/// One recorded answer.
-pub(crate) struct Answer {
+/// One recorded response.
+pub(crate) struct RecordedResponse {
     pub(crate) format: Format,
     template: Template,
-    /// The size of the file, if the program compressed the answer.
+    /// The size of the file, if the program compressed the response.
     gzip_bytes: Option<usize>,
-    /// The program's own deflate stream, unless the replay leaves out a part of the answer.
+    /// The program's own deflate stream, unless the replay leaves out a part of the response.
     deflated: Option<SharedPart>,
 }
 
@@ -102,7 +103,7 @@ impl Recording {
     /// Reads the programs in `paths`: see [`program_folders`].
     ///
     /// # Errors
-    /// A folder has no answers, or a file cannot be read or is malformed.
+    /// A folder has no responses, or a file cannot be read or is malformed.
     pub(crate) fn read(paths: &[PathBuf], alike: bool) -> Result<Recording, Error> {
         let folders = program_folders(paths)?;
         let programs = folders.iter().map(|folder| Program::read(folder));
@@ -160,7 +161,7 @@ impl Recording {
     /// The mean number of series in a text response of the first `targets` targets.
     pub(crate) fn series_per_target(&self, targets: u32) -> u32 {
         if let Some(company) = &self.company {
-            return (company.series_count() / u64::from(company.seats())) as u32 + 2;
+            return (company.series_count() / u64::from(company.positions())) as u32 + 2;
         }
         // The mean of this many targets is near enough, and costs little with a million.
         let targets = targets.clamp(1, 1000);
@@ -178,22 +179,22 @@ impl Recording {
 /// The folders of the programs in `paths`. Each path is a program's folder, or holds such folders.
 ///
 /// # Errors
-/// A path cannot be listed or has no answers.
+/// A path cannot be listed or has no responses.
 pub(crate) fn program_folders(paths: &[PathBuf]) -> Result<Vec<PathBuf>, Error> {
-    let has_answers = |folder: &Path| find(folder, Format::Text, 0).is_some();
+    let has_responses = |folder: &Path| find(folder, Format::Text, 0).is_some();
     let mut folders = Vec::new();
     for path in paths {
-        if has_answers(path) {
+        if has_responses(path) {
             folders.push(path.clone());
             continue;
         }
         let entries =
             std::fs::read_dir(path).map_err(Error::io(format!("list {}", path.display())))?;
         let mut inner: Vec<PathBuf> = entries.flatten().map(|entry| entry.path()).collect();
-        inner.retain(|folder| has_answers(folder));
+        inner.retain(|folder| has_responses(folder));
         if inner.is_empty() {
             return Err(Error::Invalid(format!(
-                "{} has no recorded answers: run `ringscrape load record --into {0} URL`",
+                "{} has no recorded responses: run `ringscrape load record --into {0} URL`",
                 path.display()
             )));
         }
@@ -214,7 +215,7 @@ pub(crate) fn plain_name(name: &str) -> String {
     name.replace(|c: char| !c.is_ascii_alphanumeric() && c != '_', "-")
 }
 
-/// The file of answer `number`, and whether it is compressed.
+/// The file of response `number`, and whether it is compressed.
 fn find(folder: &Path, format: Format, number: u32) -> Option<(PathBuf, bool)> {
     let files = [true, false].map(|gzip| (folder.join(format.file(number, gzip)), gzip));
     files.into_iter().find(|(path, _)| path.is_file())
@@ -225,13 +226,14 @@ impl Program {
     /// A file cannot be read or is malformed.
     pub(crate) fn read(folder: &Path) -> Result<Program, Error> {
         let mut catalog = Catalog::default();
-        let mut answers = Vec::new();
+        let mut responses = Vec::new();
         for format in Format::ALL {
-            for (path, gzip) in (0..ANSWERS_MAX).map_while(|number| find(folder, format, number)) {
+            for (path, gzip) in (0..RESPONSES_MAX).map_while(|number| find(folder, format, number))
+            {
                 let bytes =
                     std::fs::read(&path).map_err(Error::io(format!("read {}", path.display())))?;
-                let answer = Answer::read(&bytes, format, gzip, &mut catalog);
-                answers.push(answer.map_err(|reason| {
+                let response = RecordedResponse::read(&bytes, format, gzip, &mut catalog);
+                responses.push(response.map_err(|reason| {
                     Error::Invalid(format!("cannot replay {}: {reason}", path.display()))
                 })?);
             }
@@ -239,64 +241,68 @@ impl Program {
         Ok(Program {
             name: program_name(folder),
             series: catalog.finish(),
-            answers,
+            responses,
         })
     }
 
     /// Whether its samples are replayed in text with the time of the response as a timestamp.
     pub(crate) fn is_stamped(&self) -> bool {
-        self.answers[0].template.is_stamped
+        self.responses[0].template.is_stamped
     }
 
-    /// The indexes of the answers in `format`.
+    /// The indexes of the responses in `format`.
     pub(crate) fn range(&self, format: Format) -> std::ops::Range<usize> {
-        let text = self.answers.partition_point(|a| a.format == Format::Text);
+        let text = self.responses.partition_point(|a| a.format == Format::Text);
         match format {
             Format::Text => 0..text,
-            Format::Protobuf => text..self.answers.len(),
+            Format::Protobuf => text..self.responses.len(),
         }
     }
 
-    /// The value that `host` gives a series in an answer, or `None` if the answer lacks the series.
-    pub(crate) fn value(&self, host: Host, answer: usize, series: u32) -> Option<f64> {
-        let recorded = self.answers.get(answer)?.template.value(series)?;
+    /// The value that `host` gives a series in a response, or `None` if the response lacks the
+    /// series.
+    pub(crate) fn value(&self, host: Host, response: usize, series: u32) -> Option<f64> {
+        let recorded = self.responses.get(response)?.template.value(series)?;
         Some(recorded.on(host, &self.series[series as usize]))
     }
 
-    /// How many series `host` has in each answer.
+    /// How many series `host` has in each response.
     pub(crate) fn counts(&self, host: Host) -> Vec<u32> {
         let kept = self.kept(host);
-        let count = |answer: &Answer| {
+        let count = |response: &RecordedResponse| {
             let all = (0..).zip(&kept);
-            all.filter(|(series, kept)| **kept && answer.template.value(*series).is_some())
+            all.filter(|(series, kept)| **kept && response.template.value(*series).is_some())
                 .count() as u32
         };
-        self.answers.iter().map(count).collect()
+        self.responses.iter().map(count).collect()
     }
 
     /// For each series, whether `host` has it.
     pub(crate) fn kept(&self, host: Host) -> Vec<bool> {
-        self.series.iter().map(|one| one.is_on(host)).collect()
+        self.series
+            .iter()
+            .map(|series| series.is_on(host))
+            .collect()
     }
 }
 
-impl Answer {
+impl RecordedResponse {
     fn read(
         bytes: &[u8],
         format: Format,
         gzip: bool,
         catalog: &mut Catalog,
-    ) -> Result<Answer, String> {
+    ) -> Result<RecordedResponse, String> {
         let mut inflated = Vec::new();
         if gzip {
             flate2::read::MultiGzDecoder::new(bytes)
-                .take(ANSWER_BYTES_MAX + 1)
+                .take(RESPONSE_BYTES_MAX + 1)
                 .read_to_end(&mut inflated)
                 .map_err(|error| format!("invalid gzip: {error}"))?;
         }
         let plain = if gzip { &inflated } else { bytes };
-        if plain.len() as u64 > ANSWER_BYTES_MAX {
-            return Err(format!("it is larger than {ANSWER_BYTES_MAX} bytes"));
+        if plain.len() as u64 > RESPONSE_BYTES_MAX {
+            return Err(format!("it is larger than {RESPONSE_BYTES_MAX} bytes"));
         }
         let mut builder = Builder::new(catalog);
         let parts = match format {
@@ -304,7 +310,7 @@ impl Answer {
             Format::Protobuf => delimited::parse(plain, &mut builder)?,
         };
         let is_whole = builder.is_whole;
-        Ok(Answer {
+        Ok(RecordedResponse {
             format,
             template: builder.finish(parts),
             gzip_bytes: gzip.then_some(bytes.len()),

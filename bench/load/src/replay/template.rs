@@ -1,4 +1,4 @@
-//! Holds a recorded answer as the parts that all hosts share and those in which they differ.
+//! Holds a recorded response as the parts that all hosts share and those in which they differ.
 
 use std::collections::{HashMap, HashSet};
 use std::io::Write as _;
@@ -94,7 +94,7 @@ impl Value {
     }
 }
 
-/// A piece of an answer. The numbers are indexes of series.
+/// A piece of a response. The numbers are indexes of series.
 #[derive(Debug)]
 pub(super) enum Part {
     Bytes(Vec<u8>),
@@ -120,7 +120,7 @@ pub(super) fn put_bytes(parts: &mut Vec<Part>, bytes: &[u8]) {
     }
 }
 
-/// The series of one program, collected over its answers.
+/// The series of one program, collected over its responses.
 #[derive(Default)]
 pub(super) struct Catalog {
     series: Vec<Series>,
@@ -138,7 +138,7 @@ impl Catalog {
     }
 }
 
-/// Collects the samples of one answer.
+/// Collects the samples of one response.
 pub(super) struct Builder<'a> {
     catalog: &'a mut Catalog,
     values: Vec<Option<Value>>,
@@ -173,7 +173,8 @@ impl<'a> Builder<'a> {
             let suffixes: [&[u8]; 3] = [b"_bucket", b"_count", b"_sum"];
             let family = suffixes.iter().find_map(|end| name.strip_suffix(*end));
             catalog.series.push(Series {
-                varying: (all.iter())
+                varying: all
+                    .iter()
                     .filter_map(|(name, value)| Varying::of(name, value))
                     .collect(),
                 labels: all,
@@ -207,7 +208,11 @@ impl<'a> Builder<'a> {
 /// A label as a scraper sends it: renamed if the target has one of that name.
 fn as_scraped((name, value): &Label, labels: &[Label]) -> Label {
     let mut name = name.clone();
-    if name == b"job" || TARGET_LABELS.iter().any(|own| own.as_bytes() == name) {
+    if name == b"job"
+        || TARGET_LABELS
+            .iter()
+            .any(|target_label| target_label.as_bytes() == name)
+    {
         while labels.iter().any(|(other, _)| *other == name) {
             name.splice(..0, *b"exported_");
         }
@@ -215,7 +220,7 @@ fn as_scraped((name, value): &Label, labels: &[Label]) -> Label {
     (name, value.clone())
 }
 
-/// One answer, from which the body of any host can be written.
+/// One response, from which the body of any host can be written.
 pub(super) struct Template {
     parts: Vec<Part>,
     /// Whether most samples had a timestamp.

@@ -57,8 +57,9 @@ fn time_of(n: u64) -> i64 {
 
 /// The body of a response, without the framing of its chunks.
 fn body(bodies: &Bodies, target: u32, n: u64, gzip: bool) -> Vec<u8> {
-    let response = bodies.response(target, (n, time_of(n) + 3), false, gzip);
-    let (mut rest, mut body) = (&response.chunks[..], Vec::new());
+    let response = bodies.response(target, n, time_of(n) + 3, false, gzip);
+    let mut rest = &response.chunks[..];
+    let mut body = Vec::new();
     while let Ok(httparse::Status::Complete((head, size @ 1..))) = httparse::parse_chunk_size(rest)
     {
         body.extend_from_slice(&rest[head..][..size as usize]);
@@ -93,10 +94,8 @@ fn the_first_target_sends_the_programs_own_bytes() {
 #[test]
 fn hosts_differ_in_names_devices_and_moving_values() {
     let dir = three_pages();
-    let (cached, uncached) = (
-        bodies(dir.path(), false, 1 << 20),
-        bodies(dir.path(), false, 0),
-    );
+    let cached = bodies(dir.path(), false, 1 << 20);
+    let uncached = bodies(dir.path(), false, 0);
     assert!(cached.is_complete && !uncached.is_complete);
     let pages = [1, 2, 3].map(|target| text(&cached, target, u64::from(target) * 2));
     assert_eq!(pages[2], text(&uncached, 3, 6));
@@ -142,7 +141,7 @@ fn scraped(bodies: &Bodies, target: u32, n: u64) -> Vec<OwnedSeries> {
         }
         let mut own = bodies.recording.target_labels(target);
         own.extend(is_company.then(|| ("cluster", "eu-1".to_owned())));
-        own.retain(|own| labels.iter().all(|label| label.0 != own.0));
+        own.retain(|added| labels.iter().all(|label| label.0 != added.0));
         labels.extend(
             own.into_iter()
                 .map(|(name, value)| (name.to_owned(), value)),
@@ -218,7 +217,7 @@ fn a_page_with_timestamps_gets_new_ones_and_needs_no_markers() {
 #[test]
 fn a_companys_containers_and_new_targets_are_verified() {
     let company = Company::new(1);
-    let newcomer = company.seats();
+    let newcomer = company.positions();
     let bodies = Bodies::new(Recording::of_company(company).into(), 0..0, false, 0);
     for target in [0, newcomer] {
         let scrapes = [1, 2, 3].map(|n| scraped(&bodies, target, n));
@@ -259,7 +258,7 @@ fn a_histogram_with_only_native_buckets_is_left_out() {
             13, 0x0a, 1, b'h', 0x18, 4, 0x22, 6, 0x3a, 4, 0x08, 1, tag, 0,
         ];
         let mut catalog = Catalog::default();
-        Answer::read(&body, Format::Protobuf, false, &mut catalog).unwrap();
+        RecordedResponse::read(&body, Format::Protobuf, false, &mut catalog).unwrap();
         assert_eq!(catalog.finish().len(), series);
     }
 }
@@ -290,19 +289,20 @@ proptest! {
     }
 
     #[test]
-    fn no_answer_causes_a_panic(
+    fn no_response_causes_a_panic(
         text in proptest::collection::vec(proptest::sample::select(&b"a{}=\", 1\\\n#"[..]), 0..30),
         bytes in proptest::collection::vec(0..64u8, 0..40),
     ) {
         let mut catalog = Catalog::default();
         let delimited = [&[bytes.len() as u8][..], &bytes].concat();
         let read = [(&text, Format::Text), (&delimited, Format::Protobuf)]
-            .map(|(bytes, format)| Answer::read(bytes, format, false, &mut catalog));
-        let (series, host) = (&catalog.finish(), Host::new(1, false));
+            .map(|(bytes, format)| RecordedResponse::read(bytes, format, false, &mut catalog));
+        let series = &catalog.finish();
+let host = Host::new(1, false);
         let kept = &vec![true; series.len()];
         let writing = template::Writing { host, series, kept, line_end: "\n" };
-        for answer in read.into_iter().flatten() {
-            answer.template.write(writing, &mut Vec::new());
+        for response in read.into_iter().flatten() {
+            response.template.write(writing, &mut Vec::new());
         }
     }
 }

@@ -1,4 +1,4 @@
-//! Splits a recorded answer in the text format 0.0.4 into parts.
+//! Splits a recorded response in the text format 0.0.4 into parts.
 
 use super::host::Varying;
 use super::template::{Builder, Label, Part, number, put_bytes};
@@ -21,7 +21,9 @@ pub(super) fn parse(body: &[u8], builder: &mut Builder<'_>) -> Result<Vec<Part>,
 fn sample(line: &[u8], builder: &mut Builder<'_>) -> Result<Option<Part>, &'static str> {
     let offset = |rest: &[u8]| line.len() - rest.len();
     let (name, mut rest) = word(line).ok_or("expected a metric name")?;
-    let (mut labels, mut parts, mut copied) = (Vec::<Label>::new(), Vec::new(), 0);
+    let mut labels = Vec::<Label>::new();
+    let mut parts = Vec::new();
+    let mut copied = 0;
     if let Some(inner) = after(rest, b'{') {
         rest = inner;
         while after(rest, b'}').is_none() {
@@ -70,7 +72,8 @@ fn after(text: &[u8], sign: u8) -> Option<&[u8]> {
 
 /// The unescaped text up to the closing quote, and what follows that.
 fn quoted(text: &[u8]) -> Option<(Vec<u8>, &[u8])> {
-    let (mut value, mut bytes) = (Vec::new(), text.iter());
+    let mut value = Vec::new();
+    let mut bytes = text.iter();
     loop {
         match *bytes.next()? {
             b'"' => return Some((value, bytes.as_slice())),

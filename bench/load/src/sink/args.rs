@@ -86,7 +86,7 @@ pub struct SinkArgs {
 pub struct Arguments {
     #[command(flatten)]
     pub(super) sink: SinkArgs,
-    /// Verify a fleet that replays the answers in this directory. May be repeated.
+    /// Verify a fleet that replays the responses in this directory. May be repeated.
     #[arg(long, value_name = "PATH", conflicts_with = "expect_series")]
     pages: Vec<PathBuf>,
     /// With --pages, verify a fleet that runs with --alike.

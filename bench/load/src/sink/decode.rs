@@ -254,7 +254,8 @@ impl<'a> TimeSeries<'a> {
         match (self.labels, kind) {
             (Labels::Fields(bytes), KeyKind::Fields) => Ok(xxh3_64(bytes)),
             (Labels::References(packed, symbols), KeyKind::Symbols) => {
-                let (mut key, mut count) = (0u64, 0u32);
+                let mut key = 0u64;
+                let mut count = 0u32;
                 let mut reader = Reader(packed);
                 while !reader.0.is_empty() {
                     key = chain(key, symbols.hash(reader.varint()?)?);
@@ -298,7 +299,8 @@ fn chain(key: u64, next: u64) -> u64 {
 }
 
 fn label(bytes: &[u8]) -> Result<(&[u8], &[u8])> {
-    let (mut name, mut value): (&[u8], &[u8]) = (b"", b"");
+    let mut name: &[u8] = b"";
+    let mut value: &[u8] = b"";
     let mut label = Reader(bytes);
     while let Some((number, field)) = label.field()? {
         match (number, field) {

@@ -17,8 +17,8 @@ pub(super) enum Class {
     /// Any other series of a simulated target. Its values are computed as the `scheme` module
     /// describes.
     Scheme(Shape),
-    /// The series that says which recorded answer a replaying target gave.
-    Answer,
+    /// The series that says which recorded response a replaying target gave.
+    Response,
     /// Any other series of a replaying target.
     Recorded,
     /// A series that does not come from a simulated target. Only the order of its samples is

@@ -104,16 +104,16 @@ impl Decompressor {
         let length = match protocol {
             Protocol::Snappy1 | Protocol::Snappy2 => {
                 let fail = |error: snap::Error| format!("snappy: {error}");
-                let room = self.reserve(snap::raw::decompress_len(body).map_err(fail)?)?;
+                let capacity = self.reserve(snap::raw::decompress_len(body).map_err(fail)?)?;
                 self.snappy
-                    .decompress(body, &mut self.plain[..room])
+                    .decompress(body, &mut self.plain[..capacity])
                     .map_err(fail)?
             }
             Protocol::Zstd1 => match zstd_safe::get_frame_content_size(body) {
                 Ok(Some(length)) => {
-                    let room = self.reserve(usize::try_from(length).unwrap_or(usize::MAX))?;
+                    let capacity = self.reserve(usize::try_from(length).unwrap_or(usize::MAX))?;
                     let fail = |code| format!("zstd: {}", zstd_safe::get_error_name(code));
-                    let buffer = &mut self.plain[..room];
+                    let buffer = &mut self.plain[..capacity];
                     self.zstd.decompress(buffer, body).map_err(fail)?
                 }
                 Ok(None) => self.streamed(body)?,

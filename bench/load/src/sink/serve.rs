@@ -1,5 +1,5 @@
-//! Verifies the samples of a remote write request and answers it, with an injected fault if one is
-//! due.
+//! Verifies the samples of a remote write request and responds to it, with an injected fault if one
+//! is due.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -19,7 +19,7 @@ use crate::sys;
 /// still be in flight.
 const SETTLE_MS: i64 = 15_000;
 
-/// Answers the HTTP requests to the verifying receiver.
+/// Serves the HTTP requests to the verifying receiver.
 pub(super) struct SinkHandler {
     args: SinkArgs,
     /// Whether an outage is being simulated at the request of `Sink::set_down`.
@@ -124,7 +124,7 @@ impl SinkHandler {
         let translated = crate::otlp::as_remote_write(request.body);
         let protocol =
             Protocol::of(&request.headers).or(translated.as_ref().map(|_| Protocol::Snappy1));
-        let Some(protocol) = protocol.filter(|it| self.args.accept.contains(it)) else {
+        let Some(protocol) = protocol.filter(|protocol| self.args.accept.contains(protocol)) else {
             return refuse(
                 "415 Unsupported Media Type",
                 "this content type or encoding is not accepted\n",
@@ -207,10 +207,10 @@ impl SinkHandler {
             reasons.push(format!("{missing} targets never appeared"));
         }
         if completeness.samples_expected > completeness.samples_seen {
-            let lacking = completeness.samples_expected - completeness.samples_seen;
+            let missing = completeness.samples_expected - completeness.samples_seen;
             // The last scrape of each target may still be on its way.
-            if lacking > completeness.targets_seen * self.args.expect_series {
-                reasons.push(format!("{lacking} fewer samples than expected"));
+            if missing > completeness.targets_seen * self.args.expect_series {
+                reasons.push(format!("{missing} fewer samples than expected"));
             }
         }
         let (ups, downs) = verifier.ups_and_downs();
@@ -272,7 +272,7 @@ impl SinkHandler {
 }
 
 impl Handler for SinkHandler {
-    fn answer(&mut self, request: &Request<'_>) -> Reply {
+    fn respond(&mut self, request: &Request<'_>) -> Reply {
         match (request.method, request.path) {
             ("POST", _) => self.write(request),
             ("GET", "/-/ready" | "/-/healthy") => Reply::new("200 OK", "text/plain", b"ready\n"),

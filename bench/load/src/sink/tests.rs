@@ -90,7 +90,8 @@ fn scrape(slot: i64) -> Vec<Sent> {
 /// Twelve scrapes, of which the one at index 6 failed. The failed scrape does not advance the
 /// response counter.
 fn run_with_failure() -> Vec<Vec<Sent>> {
-    let (mut all, mut failed) = (run(12), scrape(6));
+    let mut all = run(12);
+    let mut failed = scrape(6);
     for sent in all[6..].iter_mut().flatten() {
         sent.ms += INTERVAL_MS;
     }
@@ -230,7 +231,8 @@ fn out_of_order() {
 #[test]
 fn swapped_values_under_right_times() {
     let mut all = run(20);
-    let (a, b) = (all[9][CHANGING].bits, all[10][CHANGING].bits);
+    let a = all[9][CHANGING].bits;
+    let b = all[10][CHANGING].bits;
     all[9][CHANGING].bits = b;
     all[10][CHANGING].bits = a;
     let found = findings(&all);

@@ -288,7 +288,7 @@ impl Verifier {
             Class::Automatic | Class::Foreign => {}
             Class::Responses => self.check_responses(&state, value, at, series),
             Class::Cycle => self.check_cycle_length(value, sample, series),
-            Class::Answer => self.check_answer(&state, value, at),
+            Class::Response => self.check_response(&state, value, at),
             Class::Recorded => self.check_recorded(&state, value, at),
             Class::Scheme(shape) => {
                 next.flags &= !PLACED;
@@ -316,7 +316,8 @@ impl Verifier {
         newest: u32,
         series: &TimeSeries<'_>,
     ) {
-        let (before, at_ms) = (self.ms(newest), sample.timestamp_ms);
+        let before = self.ms(newest);
+        let at_ms = sample.timestamp_ms;
         if at < newest {
             self.findings.out_of_order += 1;
             self.defect("out of order", series, before, at_ms, "older timestamp");
@@ -335,9 +336,10 @@ impl Verifier {
             },
             None if class == Class::Responses => read_responses_value(value)
                 .is_some_and(|read| read.exact && read.n == self.targets.get(state.target).last_n),
-            None if class == Class::Recorded => {
-                (self.replayed.as_mut()).is_some_and(|replayed| replayed.fits(state, value, at))
-            }
+            None if class == Class::Recorded => self
+                .replayed
+                .as_mut()
+                .is_some_and(|replayed| replayed.fits(state, value, at)),
             None => true,
         };
         let kind = if same {
@@ -374,7 +376,8 @@ impl Verifier {
             && Target::between(failures, state.last, at) > 0
         {
             self.findings.missing_markers += 1;
-            let (before, at) = (self.ms(state.last), self.ms(at));
+            let before = self.ms(state.last);
+            let at = self.ms(at);
             let detail = "no marker after a failed scrape";
             self.defect("missing markers", series, before, at, detail);
         }

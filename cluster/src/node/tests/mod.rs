@@ -286,7 +286,7 @@ fn clusters_with_the_same_node_names_do_not_merge_through_a_reused_address() {
         network.run_for(30_000);
         for host in &network.hosts {
             assert_eq!(host.active(network.unix_ms()), ["n0", "n1"], "{unused_ms}");
-            assert!(!host.has_seen(|it| matches!(it, Event::Died { .. })));
+            assert!(!host.has_seen(|event| matches!(event, Event::Died { .. })));
             assert_eq!(host.node.as_ref().unwrap().alive_count(), 1);
         }
     }

@@ -66,10 +66,10 @@ enum Delivery {
 
 /// Both ends of a stream.
 struct Pair {
-    asker: usize,
+    requester: usize,
     asking: Stream,
     answerer: Option<usize>,
-    answering: Stream,
+    responding: Stream,
     is_join: bool,
     breaks: bool,
     /// How often each of the two hosts had been started when the stream opened. The stream breaks
@@ -174,7 +174,8 @@ impl Network {
         let host = &mut self.hosts[index];
         let node = host.node.as_mut().unwrap();
         node.join(&addresses, now, &mut out);
-        (host.join, host.rounds_left) = (addresses, 5);
+        host.join = addresses;
+        host.rounds_left = 5;
         host.joins_left = out.exchanges.iter().filter(|(n, _)| n.is_empty()).count();
         if host.joins_left == 0 {
             node.join_round_over(now, &mut out);
@@ -307,9 +308,9 @@ impl Network {
         };
         let index = match (to_answerer, pair.answerer) {
             (true, Some(answerer)) => answerer,
-            _ => pair.asker,
+            _ => pair.requester,
         };
-        let lives = (self.lives(Some(pair.asker)), self.lives(pair.answerer));
+        let lives = (self.lives(Some(pair.requester)), self.lives(pair.answerer));
         if lives != pair.lives || self.hosts[index].node.is_none() {
             self.streams.insert(stream, pair);
             return self.end_stream(stream);
@@ -325,7 +326,7 @@ impl Network {
             return self.later(at_ms, frame);
         }
         let end = if to_answerer {
-            &mut pair.answering
+            &mut pair.responding
         } else {
             &mut pair.asking
         };
@@ -344,11 +345,11 @@ impl Network {
         let Some(pair) = self.streams.remove(&stream) else {
             return;
         };
-        let is_alive = self.hosts[pair.asker].lives == pair.lives.0;
-        if !is_alive || self.hosts[pair.asker].node.is_none() {
+        let is_alive = self.hosts[pair.requester].lives == pair.lives.0;
+        if !is_alive || self.hosts[pair.requester].node.is_none() {
             return;
         }
-        let host = &mut self.hosts[pair.asker];
+        let host = &mut self.hosts[pair.requester];
         let is_last = pair.is_join && host.joins_left == 1;
         if pair.is_join {
             host.joins_left = host.joins_left.saturating_sub(1);
@@ -359,9 +360,9 @@ impl Network {
             host.rounds_left -= 1;
             let again = host.join.clone();
             host.joins_left = again.len();
-            return self.with(pair.asker, |node, now, out| node.join(&again, now, out));
+            return self.with(pair.requester, |node, now, out| node.join(&again, now, out));
         }
-        self.with(pair.asker, |node, now, out| {
+        self.with(pair.requester, |node, now, out| {
             if is_last {
                 node.join_round_over(now, out);
             }
@@ -417,30 +418,30 @@ impl Network {
         }
     }
 
-    fn open(&mut self, asker: usize, name: &Arc<str>, to: SocketAddr) {
+    fn open(&mut self, requester: usize, name: &Arc<str>, to: SocketAddr) {
         let now = self.now();
         let answerer = (0..self.hosts.len()).find(|index| address(*index) == to);
         let (is_up, is_cut) = match answerer {
             Some(index) => (
                 self.hosts[index].node.is_some(),
-                self.cut.contains(&(asker, index)) || self.cut.contains(&(index, asker)),
+                self.cut.contains(&(requester, index)) || self.cut.contains(&(index, requester)),
             ),
             None => (false, true),
         };
-        let Some(node) = &mut self.hosts[asker].node else {
+        let Some(node) = &mut self.hosts[requester].node else {
             return;
         };
         let (mut asking, first) = node.ask(Purpose::Exchange, now);
-        asking.set_meant(name);
+        asking.set_expected_peer(name);
         self.serial += 1;
         let stream = self.serial;
-        let lives = (self.lives(Some(asker)), self.lives(answerer));
+        let lives = (self.lives(Some(requester)), self.lives(answerer));
         let breaks = self.rng.random::<f64>() < self.broken;
         let pair = Pair {
-            asker,
+            requester,
             asking,
             answerer,
-            answering: Stream::answering(),
+            responding: Stream::answering(),
             is_join: name.is_empty(),
             breaks,
             lives,

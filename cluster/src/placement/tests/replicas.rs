@@ -55,7 +55,8 @@ fn nodes(count: usize) -> Vec<Node> {
 /// Builds a target assignment in which the first node reports all costs. With `reports_some`, it
 /// lists only half of the expensive replicas individually.
 fn view(nodes: &[Node], targets: &[Target], reports_some: bool) -> View {
-    let (mut reported, mut rest) = (Vec::new(), BTreeMap::<(ZoneId, u8), u32>::new());
+    let mut reported = Vec::new();
+    let mut rest = BTreeMap::<(ZoneId, u8), u32>::new();
     for target in targets {
         for placement in target.placements() {
             let is_reported = !reports_some || (placement.key.0 >> 7) % 2 == 0;
@@ -119,7 +120,8 @@ fn skew(view: &View, targets: &[Target]) -> f64 {
 
 /// The number of replicas that changed owner, as a multiple of the new node's fair share.
 fn moved(before: &View, after: &View, targets: &[Target]) -> f64 {
-    let (mut moved, mut all) = (0, 0);
+    let mut moved = 0;
+    let mut all = 0;
     for target in targets {
         let pairs = owners(before, *target)
             .into_iter()
@@ -220,7 +222,8 @@ fn a_replica_beyond_the_number_of_members_has_no_owner() {
 #[test]
 fn a_join_moves_what_it_must() {
     for (count, replicas, most) in [(2, 2, 1.4), (3, 2, 1.3), (10, 2, 1.3), (10, 3, 1.4)] {
-        let (before, after) = (plain(&nodes(count)), plain(&nodes(count + 1)));
+        let before = plain(&nodes(count));
+        let after = plain(&nodes(count + 1));
         let all = targets(4_000, "", replicas, 10);
         let joined = format!("node-{count}");
         for target in &all {
@@ -234,10 +237,8 @@ fn a_join_moves_what_it_must() {
         }
         let parts = moved(&before, &after, &all);
         assert!(parts <= most, "{count} nodes, {replicas} replicas: {parts}");
-        let (before, after) = (
-            view(&nodes(count), &all, false),
-            view(&nodes(count + 1), &all, false),
-        );
+        let before = view(&nodes(count), &all, false);
+        let after = view(&nodes(count + 1), &all, false);
         let parts = moved(&before, &after, &all);
         assert!(
             parts <= 2.0,
@@ -353,7 +354,7 @@ proptest! {
             let anew = Arc::new(View::new(living.map(|(member, _)| member.clone()).collect()));
             (anew.clone(), View::after_deaths(anew, before.clone()))
         });
-        let with_weight = after.members().iter().filter(|one| one.stage.weight > 0).count();
+        let with_weight = after.members().iter().filter(|active| active.stage.weight > 0).count();
         for target in &all {
             let [had, have, will] = [&*before, &after, &*anew].map(|view| owners(view, *target));
             let owned: Vec<&str> = have.iter().flatten().copied().collect();

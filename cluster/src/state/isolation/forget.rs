@@ -23,7 +23,7 @@ pub enum ForgetError {
     #[error("that node received this command; stop or drain it instead")]
     ThisNode,
     /// The member is still reachable.
-    #[error("it still answers; stop or drain it instead")]
+    #[error("it still responds; stop or drain it instead")]
     StillAnswers,
 }
 
@@ -37,7 +37,7 @@ impl State {
     /// Declares a silent member dead. Does nothing if it is dead already, or has left.
     ///
     /// # Errors
-    /// The name is not that of another member, or the member still answers.
+    /// The name is not that of another member, or the member still responds.
     pub fn forget(&mut self, name: &str, now: Now) -> Result<(), ForgetError> {
         self.detect_pause(now);
         if *name == *self.own.name {
@@ -46,13 +46,13 @@ impl State {
         if self.table.member(name).is_none() || !self.may_gossip() {
             return Err(ForgetError::Unknown);
         }
-        let Some(member) = self.living(now).find(|member| *member.name == *name) else {
+        let Some(member) = self.live_members(now).find(|member| *member.name == *name) else {
             return Ok(());
         };
         let silent = [self.silence(member, now).ok_or(ForgetError::StillAnswers)?];
-        let counted = self.counted(now);
+        let counted = self.quorum_members(now);
         let poll = self.choose_poll(&counted, &silent, self.grace_ms(now), now);
-        let crash = self.accusation(&counted, &poll, &silent[0], now);
+        let crash = self.crash_entry(&counted, &poll, &silent[0], now);
         self.events.push(Event::Forgot {
             name: crash.name.clone(),
             by_command: true,
@@ -69,7 +69,7 @@ impl State {
     /// declaring that node dead, which never happens to a node that does not scrape. Its
     /// declarations would thus evict a healthy majority when the partition heals.
     pub(super) fn is_forget_due(&self, quiet_ms: u64, reached: usize, of: usize, now: Now) -> bool {
-        self.quorum.is_out_of_patience(quiet_ms)
+        self.quorum.is_forget_timeout_reached(quiet_ms)
             && reached * LOAD_FACTOR_MAX >= of
             && self.is_member_scraping(now)
     }

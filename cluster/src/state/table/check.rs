@@ -1,6 +1,6 @@
 //! Checks in debug builds that the table's running sums and counts match its entries.
 
-use super::{Entry, PARTS_MAX, Table, part_of};
+use super::{BUCKETS_MAX, Entry, Table, bucket_of};
 use crate::limits::{CRASHES_PER_LIFE_MAX, MEMBERS_MAX};
 use crate::state::messages::Crash;
 
@@ -10,15 +10,18 @@ impl Table {
         if !cfg!(debug_assertions) {
             return;
         }
-        let members = self.members.values().map(|one| (one.place, one.hash));
+        let members = self
+            .members
+            .values()
+            .map(|entry| (entry.name_hash, entry.hash));
         let crashes = self.crashes.values().flatten();
-        let mut sums = [0u64; PARTS_MAX];
-        for (place, hash) in members.chain(crashes.map(|one| (one.place, one.hash))) {
-            let sum = &mut sums[part_of(place)];
+        let mut sums = [0u64; BUCKETS_MAX];
+        for (place, hash) in members.chain(crashes.map(|entry| (entry.name_hash, entry.hash))) {
+            let sum = &mut sums[bucket_of(place)];
             *sum = sum.wrapping_add(hash);
         }
         debug_assert!(
-            sums == self.sums,
+            sums == self.bucket_sums,
             "BUG: the hash sums do not match the entries"
         );
         let digest = sums.into_iter().fold(0, u64::wrapping_add);
@@ -26,10 +29,10 @@ impl Table {
             digest == self.digest,
             "BUG: the digest does not match the entries"
         );
-        let aims = self.members.values().map(|one| one.aim);
+        let aims = self.members.values().map(|entry| entry.proposal_hash);
         let aims = aims.fold(0, u64::wrapping_add);
         debug_assert!(
-            aims == self.aims,
+            aims == self.proposals_digest,
             "BUG: the digest of the proposed states is wrong"
         );
         debug_assert!(self.len() <= MEMBERS_MAX, "BUG: too many members");

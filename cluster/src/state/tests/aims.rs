@@ -29,11 +29,15 @@ fn only_a_proposal_changes_what_members_aim_at() {
     let mut table = Table::default();
     let mut aims = |member| {
         table.put(member, START_MS);
-        table.aims()
+        table.proposals_digest()
     };
     let idle = || stage(0, false);
     let nothing = aims(member("a", 0, idle(), None));
-    assert_eq!(nothing, Table::default().aims(), "it has not asked yet");
+    assert_eq!(
+        nothing,
+        Table::default().proposals_digest(),
+        "it has not asked yet"
+    );
     let asked = aims(member("a", 1, idle(), Some((stage(9, true), false))));
     assert_ne!(asked, nothing);
     assert_eq!(aims(member("b", 0, idle(), None)), asked, "another came");

@@ -71,12 +71,13 @@ fn apply(network: &mut Network, happening: Happening) {
         }
         Happening::Pause(index) => network.nodes[index.index(count)].is_paused = true,
         Happening::Split(bits) => {
-            let side = |one: bool| {
+            let side = |is_first: bool| {
                 all.iter()
                     .copied()
-                    .filter(move |n| (bits >> n & 1 == 1) == one)
+                    .filter(move |n| (bits >> n & 1 == 1) == is_first)
             };
-            let (a, b): (Vec<_>, Vec<_>) = (side(false).collect(), side(true).collect());
+            let a: Vec<_> = side(false).collect();
+            let b: Vec<_> = side(true).collect();
             network.split(&a, &b);
         }
         Happening::CutOneWay(from, to) => {

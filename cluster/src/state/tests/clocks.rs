@@ -8,7 +8,7 @@ const HOUR_MS: i64 = 3_600_000;
 fn owners(network: &mut Network, index: usize) -> Vec<String> {
     let now_ms = network.now(index).unix_ms;
     let view = network.state(index).timeline().view_at(now_ms).clone();
-    let names = view.members().iter().map(|one| one.name.to_string());
+    let names = view.members().iter().map(|active| active.name.to_string());
     names.collect()
 }
 

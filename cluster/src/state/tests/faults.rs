@@ -175,7 +175,7 @@ fn an_accuser_that_dies_later_was_right() {
     assert_eq!(network.active(), [3, 4, 5]);
 }
 
-/// If no peer ever answers, the node must still go back to scraping its own targets.
+/// If no peer ever responds, the node must still go back to scraping its own targets.
 #[test]
 fn a_paused_node_resumes_even_if_it_is_isolated() {
     let mut network = Network::cluster(2, 3);
@@ -221,7 +221,8 @@ fn every_node_reports_a_crash_once() {
 #[test]
 fn the_smaller_side_of_many_takes_over_nothing() {
     let mut network = Network::cluster(6, 44);
-    let (small, large): (Vec<usize>, Vec<usize>) = ((0..21).collect(), (21..44).collect());
+    let small: Vec<usize> = (0..21).collect();
+    let large: Vec<usize> = (21..44).collect();
     network.split(&small, &large);
     network.run(20_000);
     for index in small.clone() {

@@ -5,7 +5,7 @@ use crate::fixtures::{START_MS, member, stage};
 use crate::limits::{INCARNATION_AHEAD_MS, MEMBERS_MAX};
 use crate::member::{Member, Planned};
 use crate::now::Now;
-use crate::state::table::KEEP_MS;
+use crate::state::table::RETENTION_MS;
 use crate::state::{Crash, Delta, DesiredState, Side, State};
 use proptest::prelude::*;
 use proptest::sample::select;
@@ -31,7 +31,7 @@ enum Input {
 fn inputs() -> impl Strategy<Value = Input> {
     let name = || select(&["me", "me", "peer"][..]);
     let stages = || {
-        let after_ms = select(&[-KEEP_MS, 0, 5_000, KEEP_MS][..]);
+        let after_ms = select(&[-RETENTION_MS, 0, 5_000, RETENTION_MS][..]);
         (after_ms, any::<bool>()).prop_map(|(after_ms, is_active)| stage(after_ms, is_active))
     };
     let planned = (stages(), any::<bool>()).prop_map(|(stage, is_agreed)| Planned {
@@ -52,7 +52,7 @@ fn inputs() -> impl Strategy<Value = Input> {
         2 => (name(), 0..4usize).prop_map(|(name, index)| Input::Crash(name, index)),
         1 => Just(Input::OlderCluster),
         3 => (any::<bool>(), 1..3u32).prop_map(|(is_on, weight)| Input::Desire(is_on, weight)),
-        6 => select(&[1, 1, 400, 3_000, 11_000, KEEP_MS][..]).prop_map(Input::Wait),
+        6 => select(&[1, 1, 400, 3_000, 11_000, RETENTION_MS][..]).prop_map(Input::Wait),
         1 => Just(Input::Renew),
     ]
 }
@@ -69,7 +69,8 @@ fn desired(is_active: bool, weight: u32) -> DesiredState {
 proptest! {
     #[test]
     fn forged_entries_break_no_invariant(inputs in prop::collection::vec(inputs(), 0..60)) {
-        let (mut now, mut cluster) = (START, CLUSTER);
+        let mut now = START;
+let mut cluster = CLUSTER;
         let mut state = State::new(own("me"), now);
         for input in inputs {
             let limit = now.unix_ms as u64 + INCARNATION_AHEAD_MS;

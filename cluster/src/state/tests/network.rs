@@ -65,7 +65,7 @@ struct Heard {
 
 enum Message {
     Open(usize, usize, u64, Summary, Sketch),
-    Answer(usize, usize, u64, Summary, Delta, Part),
+    Response(usize, usize, u64, Summary, Delta, Part),
     Rest(usize, usize, u64, Summary, Delta, Wants),
     End(usize, usize, u64, Summary, Delta),
 }
@@ -238,7 +238,8 @@ impl Network {
     /// Records the scrapes that were due since the last call and that this node considers its own.
     fn scrape(&mut self, index: usize, now: Now) {
         let node = &mut self.nodes[index];
-        let (from_ms, until_ms) = (node.scraped_until_ms, now.unix_ms);
+        let from_ms = node.scraped_until_ms;
+        let until_ms = now.unix_ms;
         node.scraped_until_ms = until_ms;
         if node.is_stopped {
             return;
@@ -267,7 +268,8 @@ impl Network {
             .map(|node| -node.skew_ms)
             .fold(0, i64::max);
         let until_ms = self.time_ms - 1_000 - behind_ms as u64;
-        let (mut missed, mut double) = (0, 0);
+        let mut missed = 0;
+        let mut double = 0;
         for key in 0..KEYS {
             let phase_ms = key as i64 * INTERVAL_MS / KEYS as i64;
             let first = (START_MS + from_ms as i64 - phase_ms).div_euclid(INTERVAL_MS) + 1;
@@ -329,10 +331,12 @@ impl Network {
 
     fn packet(&mut self, from: usize, to: usize) {
         let sender = self.nodes[from].state.as_ref().unwrap();
-        let (incarnation, digest) = (sender.incarnation(), sender.digest());
+        let incarnation = sender.incarnation();
+        let digest = sender.digest();
         let followers = sender.followers();
         let name = self.nodes[from].name.clone();
-        let (now, time_ms) = (self.now(to), self.time_ms);
+        let now = self.now(to);
+        let time_ms = self.time_ms;
         if !sender.may_gossip() {
             return;
         }
@@ -396,12 +400,13 @@ impl Network {
                 let (delta, part) = state.answer(&theirs, &sketch);
                 state.heard(&theirs, None, now);
                 let own = state.summary(Some(&theirs.name), now);
-                self.send(Message::Answer(to, from, at_ms, own, delta, part));
+                self.send(Message::Response(to, from, at_ms, own, delta, part));
             }
-            Message::Answer(from, to, at_ms, theirs, delta, part)
+            Message::Response(from, to, at_ms, theirs, delta, part)
                 if self.is_reachable(from, to) =>
             {
-                let (now, round_trip_ms) = (self.now(to), self.time_ms - at_ms);
+                let now = self.now(to);
+                let round_trip_ms = self.time_ms - at_ms;
                 let state = self.state(to);
                 state.merge(delta, now);
                 state.heard(&theirs, Some(round_trip_ms), now);
@@ -413,7 +418,8 @@ impl Network {
                 self.send(Message::Rest(to, from, self.time_ms, own, delta, wants));
             }
             Message::Rest(from, to, at_ms, theirs, delta, wants) if self.is_reachable(from, to) => {
-                let (now, round_trip_ms) = (self.now(to), self.time_ms - at_ms);
+                let now = self.now(to);
+                let round_trip_ms = self.time_ms - at_ms;
                 let state = self.state(to);
                 state.merge(delta, now);
                 state.heard(&theirs, Some(round_trip_ms), now);
@@ -423,7 +429,8 @@ impl Network {
                 self.send(Message::End(to, from, self.time_ms, own, delta));
             }
             Message::End(from, to, at_ms, theirs, delta) if self.is_reachable(from, to) => {
-                let (now, round_trip_ms) = (self.now(to), self.time_ms - at_ms);
+                let now = self.now(to);
+                let round_trip_ms = self.time_ms - at_ms;
                 self.state(to).merge(delta, now);
                 self.state(to).heard(&theirs, Some(round_trip_ms), now);
                 self.state(to).answered(round_trip_ms, now);
@@ -432,7 +439,7 @@ impl Network {
         }
     }
 
-    /// Tells a node that all its join addresses have answered or timed out.
+    /// Tells a node that all its join addresses have responded or timed out.
     pub(super) fn join_round_over(&mut self, index: usize) {
         let now = self.now(index);
         self.state(index).join_round_over(now);

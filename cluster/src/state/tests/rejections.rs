@@ -6,7 +6,7 @@ use crate::fixtures::{START_MS, member, stage};
 use crate::limits::MEMBERS_MAX;
 use crate::member::Member;
 use crate::now::Now;
-use crate::state::table::KEEP_MS;
+use crate::state::table::RETENTION_MS;
 use crate::state::{Delta, DesiredState, State};
 use std::sync::Arc;
 
@@ -48,7 +48,7 @@ impl Lone {
     }
 
     fn entry(&self) -> Option<&Member> {
-        self.0.table.member("me").map(|own| &**own)
+        self.0.table.member("me").map(|member| &**member)
     }
 
     fn is_scraping(&self) -> bool {
@@ -60,7 +60,7 @@ impl Lone {
 fn a_join_that_stayed_unagreed_for_an_hour_can_be_withdrawn_and_made_again() {
     let silent = ["a", "b", "c"].map(|name| member(name, stage(0, true)));
     let mut lone = Lone::among(silent.into_iter());
-    lone.run(KEEP_MS + 60_000, 1_000);
+    lone.run(RETENTION_MS + 60_000, 1_000);
     assert!(!lone.entry().unwrap().next.as_ref().unwrap().is_agreed);
     lone.desire(false);
     lone.run(60_000, 1_000);
@@ -75,7 +75,7 @@ fn a_drained_node_that_was_paused_for_an_hour_renews_its_entry() {
     let mut lone = Lone::among(std::iter::empty());
     assert!(lone.is_scraping());
     lone.desire(false);
-    lone.run(KEEP_MS, KEEP_MS);
+    lone.run(RETENTION_MS, RETENTION_MS);
     let entry = lone.entry().unwrap();
     assert_eq!((entry.now.from_ms, &entry.next), (lone.1.unix_ms, &None));
     assert!(!lone.is_scraping());
@@ -83,7 +83,7 @@ fn a_drained_node_that_was_paused_for_an_hour_renews_its_entry() {
 
 #[test]
 fn a_node_joins_once_a_full_table_has_room() {
-    let expiring = |index| member(&format!("n{index}"), stage(5_000 - KEEP_MS, false));
+    let expiring = |index| member(&format!("n{index}"), stage(5_000 - RETENTION_MS, false));
     let mut lone = Lone::among((0..MEMBERS_MAX).map(expiring));
     assert!(lone.entry().is_none() && !lone.0.may_gossip());
     lone.run(15_000, 1_000);

@@ -14,7 +14,8 @@ fn a_request_that_was_lost_before_the_node_gossiped_kills_nobody() {
         unix_ms: START_MS + ms as i64,
         monotonic_ms: 1 + ms,
     };
-    let (mut state, peers) = (State::new(own("me"), now(0)), ["a", "b", "c"]);
+    let mut state = State::new(own("me"), now(0));
+    let peers = ["a", "b", "c"];
     let mut delta = Delta::nothing(Some(CLUSTER));
     delta
         .members

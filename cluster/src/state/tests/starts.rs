@@ -88,7 +88,7 @@ fn a_node_that_founds_a_cluster_during_an_exchange_sends_its_entry() {
     assert_eq!(last.members.len(), 1);
 }
 
-/// The second node has the founder's entry from before that became active.
+/// The second node has the bootstrap node's entry from before that became active.
 #[test]
 fn only_one_of_two_nodes_that_have_just_met_starts_at_once() {
     for seed in 0..10 {
@@ -160,7 +160,7 @@ fn a_node_that_is_refused_for_its_name_and_dies_disturbs_no_slot() {
     assert_eq!(network.missed_and_double(from_ms), (0, 0));
 }
 
-/// A name at a new address is not a conflict if the previous address does not answer.
+/// A name at a new address is not a conflict if the previous address does not respond.
 #[test]
 fn a_node_may_come_back_at_another_address() {
     let mut network = Network::cluster(1, 3);

@@ -13,7 +13,7 @@ use crate::now::Now;
 use crate::packet::OVERHEAD_BYTES;
 use crate::state::State;
 use crate::state::messages::{Crash, Delta, MemberVersion, Part, Side, Sketch};
-use crate::state::table::{KEEP_MS, Put, Table};
+use crate::state::table::{MergeOutcome, RETENTION_MS, Table};
 use proptest::prelude::*;
 use std::sync::Arc;
 
@@ -26,7 +26,9 @@ fn members() -> impl Strategy<Value = Member> {
     let parts = ("[a-d]", 0u64..3, 0u64..3, any::<bool>(), 0u32..2);
     parts.prop_map(|(name, incarnation, version, is_active, weight)| {
         let mut member = member(&name, stage(0, is_active));
-        (member.incarnation, member.version, member.now.weight) = (incarnation, version, weight);
+        member.incarnation = incarnation;
+        member.version = version;
+        member.now.weight = weight;
         member
     })
 }
@@ -64,7 +66,7 @@ fn entries() -> impl Strategy<Value = Vec<Entry>> {
 fn put_all<'a>(table: &mut Table, entries: impl IntoIterator<Item = &'a Entry>) {
     for entry in entries {
         match entry {
-            Entry::Member(member) => table.put(member.clone(), START_MS) != Put::Known,
+            Entry::Member(member) => table.put(member.clone(), START_MS) != MergeOutcome::Unchanged,
             Entry::Crash(crash) => table.put_crash(crash.clone(), START_MS),
         };
     }
@@ -77,17 +79,17 @@ fn contents(table: &Table) -> (Vec<Member>, Vec<Crash>) {
 }
 
 /// Runs one exchange. Returns whether any entry was transferred.
-fn exchange(asker: &mut Table, answerer: &mut Table) -> bool {
-    if asker.digest() == answerer.digest() {
+fn exchange(requester: &mut Table, answerer: &mut Table) -> bool {
+    if requester.digest() == answerer.digest() {
         return false;
     }
-    let part = answerer.part(&asker.sketch());
-    let (delta, wants) = asker.counter(CLUSTER, &part);
+    let part = answerer.differing_versions(&requester.sketch());
+    let (delta, wants) = requester.reconcile(CLUSTER, &part);
     let is_news = !delta.is_nothing();
     take(answerer, delta);
-    let delta = answerer.wanted(CLUSTER, &wants);
+    let delta = answerer.requested_entries(CLUSTER, &wants);
     let is_news = is_news || !delta.is_nothing();
-    take(asker, delta);
+    take(requester, delta);
     is_news
 }
 
@@ -124,7 +126,8 @@ proptest! {
 
     #[test]
     fn one_exchange_makes_tables_equal(left in entries(), right in entries()) {
-        let (mut a, mut b) = (Table::default(), Table::default());
+        let mut a = Table::default();
+let mut b = Table::default();
         put_all(&mut a, &left);
         put_all(&mut b, &right);
         let mut both = Table::default();
@@ -141,12 +144,12 @@ proptest! {
     /// Expired entries are not accepted again, and a dead member stays dead while it is in the
     /// table.
     #[test]
-    fn nothing_comes_back(entries in entries(), after_ms in 0..30 * KEEP_MS) {
+    fn nothing_comes_back(entries in entries(), after_ms in 0..30 * RETENTION_MS) {
         let now_ms = START_MS + after_ms;
         let mut table = Table::default();
         put_all(&mut table, &entries);
         let old = contents(&table);
-        table.forget("me", now_ms);
+        table.remove_expired("me", now_ms);
         let mut left = contents(&table);
         left.1.sort_by_key(|crash| format!("{crash:?}"));
         for member in &old.0 {
@@ -160,7 +163,7 @@ proptest! {
         }
         let mut table = Table::default();
         put_all(&mut table, &entries);
-        table.forget("me", now_ms);
+        table.remove_expired("me", now_ms);
         for crash in &old.1 {
             table.put_crash(Arc::new(crash.clone()), now_ms);
         }
@@ -195,7 +198,8 @@ fn a_table_larger_than_a_frame_goes_in_parts() {
         jobs: (0..JOBS_MAX).map(job).collect(),
         heavy: (0..HEAVY_MAX).map(heavy).collect(),
     };
-    let (mut a, mut b) = (Table::default(), Table::default());
+    let mut a = Table::default();
+    let mut b = Table::default();
     for n in 0..16 {
         let name = format!("{n:0width$}", width = NAME_BYTES_MAX);
         let member = Member {
@@ -215,8 +219,8 @@ fn a_table_larger_than_a_frame_goes_in_parts() {
     while a.digest() != b.digest() {
         exchanges += 1;
         assert!(exchanges < 40);
-        let part = b.part(&a.sketch());
-        let (delta, wants) = a.counter(CLUSTER, &part);
+        let part = b.differing_versions(&a.sketch());
+        let (delta, wants) = a.reconcile(CLUSTER, &part);
         let summary = State::new(own("x"), NOW).summary(None, NOW);
         let body = Body::Counter(summary, delta.clone(), wants);
         let frame = Frame {
@@ -294,13 +298,13 @@ fn a_full_table_takes_no_more_and_stays_as_it_is() {
     let digest = table.digest();
     assert!(!table.put_crash(Arc::new(crash(CRASHES_MAX)), START_MS));
     assert_eq!(table.digest(), digest);
-    table.forget("x", START_MS + 2 * KEEP_MS);
+    table.remove_expired("x", START_MS + 2 * RETENTION_MS);
     assert_eq!(table.digest(), 0);
     assert!(table.put_crash(
         Arc::new(Crash {
-            made_ms: START_MS + 2 * KEEP_MS,
+            made_ms: START_MS + 2 * RETENTION_MS,
             ..crash(1)
         }),
-        START_MS + 2 * KEEP_MS
+        START_MS + 2 * RETENTION_MS
     ));
 }

@@ -85,9 +85,11 @@ impl World {
     fn compare(&mut self, a: usize, b: usize) {
         for (a, b) in [(a, b), (b, a)] {
             let marks = [a, b].map(|node| self.replicas[node].past().mark);
-            let (mut one, mut other) = (self.replicas[a].clone(), self.replicas[b].clone());
+            let mut one = self.replicas[a].clone();
+            let mut other = self.replicas[b].clone();
             sync(&mut one, &mut other);
-            (self.replicas[a], self.replicas[b]) = (one, other);
+            self.replicas[a] = one;
+            self.replicas[b] = other;
             for (node, mark) in [(a, marks[0]), (b, marks[1])] {
                 // `mark` is the revision up to which the replica has all writes; 0 means that it is
                 // unknown.
@@ -159,7 +161,7 @@ impl World {
         new.written_ms = clock_ms;
         new.knows = own
             .get(&new.name)
-            .map_or_else(Vec::new, |one| one.known_by_next());
+            .map_or_else(Vec::new, |entry| entry.known_by_next());
         self.model.insert(new.name.clone(), text);
         let new = Arc::new(new);
         for node in there {
@@ -238,8 +240,9 @@ proptest! {
         }
         prop_assert_eq!(world.removals(), 0);
         for node in 1..MEMBERS {
-            let (one, other) = (&world.replicas[0], &world.replicas[node]);
-            prop_assert_eq!(one.differences(&other.digest()), None);
+            let other_replica = &world.replicas[0];
+let other = &world.replicas[node];
+            prop_assert_eq!(other_replica.differences(&other.digest()), None);
         }
     }
 }
@@ -257,7 +260,12 @@ fn a_stale_replica_is_discarded() {
     world.running = vec![true; MEMBERS];
     world.pass();
     assert_eq!(world.forgot, 1);
-    assert!(world.replicas.iter().all(|one| one.entries().count() == 0));
+    assert!(
+        world
+            .replicas
+            .iter()
+            .all(|replica| replica.entries().count() == 0)
+    );
 }
 
 #[test]
@@ -276,13 +284,19 @@ fn a_new_replica_does_not_bring_back_removed_entries() {
         world.running = vec![true; MEMBERS];
         world.compare(2, 3);
         world.pass();
-        assert!(world.replicas.iter().all(|one| one.entries().count() == 0));
+        assert!(
+            world
+                .replicas
+                .iter()
+                .all(|replica| replica.entries().count() == 0)
+        );
     }
 }
 
 #[test]
 fn old_removals_apply_but_are_left_out_of_digests() {
-    let (mut one, mut other) = (replica(0), replica(1));
+    let mut one = replica(0);
+    let mut other = replica(1);
     let old = entry(1, 10, 0, Some(1));
     let removal = entry(1, 20, 0, None);
     merge(&mut one, std::slice::from_ref(&removal));

@@ -1,12 +1,12 @@
 //! Writes and reads the file that holds a rule's state.
 //!
-//! It is `MAGIC`, the version, a `Head`, each input, and the XXH3-64 of all that in 8 little-endian
-//! bytes. The head and the inputs are in postcard's format.
+//! The file consists of `MAGIC`, a version byte, a `Head`, each input, and the XXH3-64 of all that
+//! in 8 little-endian bytes. The head and the inputs are in postcard's format.
 
+mod legacy;
 pub(crate) mod list;
-mod older;
 
-use crate::collector::{Collector, Damaged, SavedCollector};
+use crate::collector::{Collector, DamagedCheckpoint, SavedCollector};
 use crate::results::Results;
 use serde::{Deserialize, Serialize};
 use std::io::{self, Write};
@@ -16,40 +16,49 @@ const MAGIC: &[u8] = b"ringscrape aggregation";
 const VERSION: u8 = 3;
 const CHUNK_BYTES: usize = 256 << 10;
 
-/// Where checkpoints are kept, by number. It reports its failures with the name of the rule.
+/// Stores checkpoint files, each identified by a number. An implementation logs its own failures,
+/// using the name in `rule`.
 pub trait Checkpoints {
-    /// Passes the file to `read`, if it is there.
-    fn load(&mut self, rule: &str, file: u64, read: &mut dyn FnMut(&[u8]) -> Result<(), Damaged>);
-    /// Replaces the file durably with what `write` writes. Returns whether that has worked.
+    /// Passes the file's content to `read`, if the file exists.
+    fn load(
+        &mut self,
+        rule: &str,
+        file: u64,
+        read: &mut dyn FnMut(&[u8]) -> Result<(), DamagedCheckpoint>,
+    );
+    /// Durably replaces the file with the output of `write`. Returns whether it succeeded.
     fn save(
         &mut self,
         rule: &str,
         file: u64,
         write: &dyn Fn(&mut dyn Write) -> io::Result<()>,
     ) -> bool;
-    /// Deletes all other files.
+    /// Deletes all files except these.
     fn keep_only(&mut self, files: &[u64]);
 }
 
-/// How far a rule had come when its checkpoint was written.
+/// How far a rule had read the WALs when its checkpoint was written.
 #[derive(Debug, Default, Serialize, Deserialize)]
-pub(crate) struct Standpoint {
-    /// For each shard, the segment and offset from which its log is to be read.
+pub(crate) struct ReadProgress {
+    /// For each shard, the segment and offset from which its WAL is to be read.
     pub(crate) positions: Vec<(u64, u32)>,
     pub(crate) saved_ms: i64,
     pub(crate) jobs_hash: u64,
-    /// Whether the last results were still to be logged.
+    /// Whether the checkpoint's results had not been appended to the WALs yet.
     pub(crate) are_results_new: bool,
 }
 
-type Head = (Standpoint, Results, SavedCollector);
+type Head = (ReadProgress, Results, SavedCollector);
 
 pub(crate) fn write(
-    (standpoint, results, collector): (&Standpoint, &Results, &Collector),
+    progress: &ReadProgress,
+    results: &Results,
+    collector: &Collector,
     out: &mut dyn Write,
 ) -> io::Result<()> {
-    let ((saved, inputs), mut hash) = (collector.save(), Xxh3::new());
-    let head = (standpoint, results, saved);
+    let (saved, inputs) = collector.save();
+    let mut hash = Xxh3::new();
+    let head = (progress, results, saved);
     let mut chunk =
         postcard::to_extend(&head, [MAGIC, &[VERSION]].concat()).map_err(io::Error::other)?;
     for input in inputs {
@@ -65,7 +74,8 @@ pub(crate) fn write(
     out.write_all(&chunk)
 }
 
-/// Whether a file that cannot be read is whole, and so comes from a newer release.
+/// Whether a file that could not be parsed comes from a newer release: it is a checkpoint with a
+/// higher version, or a rule list that is valid JSON.
 #[doc(hidden)]
 pub fn is_of_newer_release(bytes: &[u8]) -> bool {
     match bytes.strip_prefix(MAGIC) {
@@ -74,37 +84,36 @@ pub fn is_of_newer_release(bytes: &[u8]) -> bool {
     }
 }
 
-/// Continues a collector that was just made.
+/// Restores a checkpoint into a newly created collector, and returns the checkpoint's other parts.
 ///
 /// # Errors
-/// The bytes are no checkpoint. The collector must not be used.
+/// The bytes are not a valid checkpoint. The collector must not be used then.
 pub(crate) fn read(
     bytes: &[u8],
     collector: &mut Collector,
-) -> Result<(Standpoint, Results), Damaged> {
-    let (content, hash) = bytes.split_last_chunk().ok_or(Damaged)?;
+) -> Result<(ReadProgress, Results), DamagedCheckpoint> {
+    let (content, hash) = bytes.split_last_chunk().ok_or(DamagedCheckpoint)?;
     let rest = content.strip_prefix(MAGIC);
     let rest = rest.filter(|_| xxh3_64(content) == u64::from_le_bytes(*hash));
     match rest.and_then(<[u8]>::split_first) {
         Some((&VERSION, rest)) => {
-            let ((standpoint, results, saved), mut rest) =
-                postcard::take_from_bytes::<Head>(rest).map_err(|_| Damaged)?;
+            let ((progress, results, saved), mut rest) =
+                postcard::take_from_bytes::<Head>(rest).map_err(|_| DamagedCheckpoint)?;
             let inputs = std::iter::from_fn(|| {
                 let next = (!rest.is_empty()).then(|| postcard::take_from_bytes(rest))?;
-                Some(next.map_err(|_| Damaged).map(|(input, after)| {
+                Some(next.map_err(|_| DamagedCheckpoint).map(|(input, after)| {
                     rest = after;
                     input
                 }))
             });
             collector.restore(saved, inputs)?;
-            Ok((standpoint, results))
+            Ok((progress, results))
         }
-        Some((&older::VERSION, rest)) => {
-            let ((standpoint, results, saved), inputs) =
-                older::read(rest, collector.interval_ms())?;
+        Some((&legacy::VERSION, rest)) => {
+            let ((progress, results, saved), inputs) = legacy::read(rest, collector.interval_ms())?;
             collector.restore(saved, inputs.into_iter().map(Ok))?;
-            Ok((standpoint, results))
+            Ok((progress, results))
         }
-        _ => Err(Damaged),
+        _ => Err(DamagedCheckpoint),
     }
 }

@@ -1,53 +1,55 @@
 //! Adds the samples of a rule's inputs to the cells of their groups.
 //!
 //! An interval holds the scrapes with timestamps after its start, up to and including its end.
-//! Records are taken as they come, so several intervals may be open. What an input adds once for
-//! each interval, such as its latest value, is *settled* before a later sample replaces it, or else
-//! when the interval is closed.
+//! Records are processed in WAL order, so several intervals may be open at once. Some values, such
+//! as an input's latest one, are added once for each interval. This is called *settling* the input,
+//! and happens before a sample of a later interval replaces the value, or else when the interval is
+//! closed.
 
 mod close;
-mod moves;
-mod pasts;
+mod earlier_values;
+mod handovers;
 mod samples;
 mod saved;
 
-pub(crate) use moves::Parcel;
-pub use saved::Damaged;
+pub(crate) use handovers::StateSnapshot;
+pub use saved::DamagedCheckpoint;
 pub(crate) use saved::SavedCollector;
 
 use crate::baseline::{Baseline, TargetSettings};
-use crate::cell::Needs;
-use crate::coverage::{Facts, Standing};
+use crate::cell::OutputNeeds;
+use crate::coverage::{ScrapeFacts, ScrapeHistory};
 use crate::inputs::{Flags, Inputs};
 use crate::intervals::Intervals;
-use crate::plan::{Plan, Plans};
+use crate::plan::{Plan, PlanCache};
 use crate::sources::{Source, Sources};
-use crate::takeovers::RETURN_MS;
+use crate::takeovers::PEER_WAIT_MS_MAX;
 use crate::{LOOKBACK_MS, Takeovers, record, round_up};
 use ahash::AHashSet;
 use ringscrape_model::relabel::shaping::AggregationRule;
 use ringscrape_model::routing::Tenants;
 use ringscrape_wal::scrape::Scrape;
-use samples::Step;
+use samples::RecordContext;
 use std::sync::Arc;
 
 /// A scrape may begin this much after its slot.
-const LATE_MS: i64 = 2_000;
+const SCRAPE_DELAY_MS_MAX: i64 = 2_000;
 
-/// What has happened to a rule's input samples.
+/// Counts a rule's input samples by what has happened to them.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct Counts {
-    /// All of them, the ignored ones included.
+    /// All samples that the rule has matched, including the ignored ones.
     pub matched: u64,
-    /// Those that were logged after their interval had been closed, and count in a later one.
+    /// Samples that reached the WAL after their interval was closed, and so count in a later one.
     pub late: u64,
     /// Ignored because they are NaN.
     pub nan: u64,
     /// Ignored because of `ignore_old_samples`.
     pub too_old: u64,
-    /// Native histograms for which the rule has no output, or whose buckets do not fit the group's.
+    /// Native histograms that were ignored, because no output of the rule supports them or their
+    /// buckets are incompatible with the group's.
     pub histograms: u64,
-    /// Counters that fell.
+    /// Counter resets, that is, samples that were lower than the previous one.
     pub resets: u64,
 }
 
@@ -64,16 +66,17 @@ impl std::ops::AddAssign for Counts {
 
 /// What a collector must know of its process.
 #[derive(Debug, Clone, Default)]
-pub(crate) struct Process {
+pub(crate) struct ProcessState {
     pub(crate) now_ms: i64,
     pub(crate) started_ms: i64,
     /// The time of the reload that has added the rule, or 0.
     pub(crate) reloaded_ms: i64,
     /// The last time at which an earlier run is known to have been running.
-    pub(crate) previous_ms: i64,
-    /// Whether the record that is being added was logged by an earlier run.
+    pub(crate) previous_run_ms: i64,
+    /// Whether the record that is being added was written by an earlier run.
     pub(crate) is_replaying: bool,
-    /// Whether that run had other jobs. It matters only for a `Baseline::Unstated`.
+    /// Whether the earlier run had different scrape jobs. This matters only for a
+    /// `Baseline::Unstated`.
     pub(crate) had_other_jobs: bool,
     /// `None` without a cluster.
     pub(crate) takeovers: Option<Arc<Takeovers>>,
@@ -83,10 +86,10 @@ pub(crate) struct Process {
 #[derive(Debug)]
 pub(crate) struct Collector {
     rule: Arc<AggregationRule>,
-    needs: Needs,
+    needs: OutputNeeds,
     interval_ms: i64,
-    pub(crate) process: Process,
-    plans: Plans,
+    pub(crate) process: ProcessState,
+    plans: PlanCache,
     inputs: Inputs,
     sources: Sources,
     settings: TargetSettings,
@@ -95,10 +98,12 @@ pub(crate) struct Collector {
     began_ms: i64,
     /// The end of the last interval that was closed.
     closed_ms: i64,
-    /// Whether no input was live then, and no result needs a marker in the next interval.
+    /// Whether the last closed interval had no live inputs and no samples, so that empty intervals
+    /// after it can be skipped.
     is_idle: bool,
     pub(crate) counts: Counts,
-    /// The targets that `f3ba5ddf` has noted as second or later replicas.
+    /// The keys of the targets that the old release `f3ba5ddf` has marked as second or later
+    /// replicas.
     replicas: AHashSet<u64>,
 }
 
@@ -106,15 +111,15 @@ impl Collector {
     pub(crate) fn new(
         rule: Arc<AggregationRule>,
         tenants: Option<Tenants>,
-        process: Process,
+        process: ProcessState,
     ) -> Self {
         Self {
-            needs: Needs::of(&rule),
+            needs: OutputNeeds::of(&rule),
             interval_ms: rule.interval_ms as i64,
             rule,
             began_ms: process.now_ms,
             process,
-            plans: Plans::new(tenants),
+            plans: PlanCache::new(tenants),
             inputs: Inputs::default(),
             sources: Sources::default(),
             settings: TargetSettings::default(),
@@ -131,60 +136,72 @@ impl Collector {
         assert_eq!(rule.fingerprint, self.rule.fingerprint, "BUG: another rule");
         if rule.dedup_interval_ms != self.rule.dedup_interval_ms {
             for slot in Vec::from_iter(self.inputs.slots()) {
-                self.release(slot);
-                // What is still held has gone with a handover.
-                self.inputs.flags[slot as usize].set(Flags::HELD, false);
+                self.count_held_value(slot);
+                // A value that is still held now belongs to a target that was handed over, and its
+                // next owner counts it.
+                self.inputs.flags[slot as usize].set(Flags::HELD_FOR_DEDUP, false);
             }
         }
-        (self.needs, self.rule) = (Needs::of(&rule), rule);
-        self.inputs.fit(self.needs);
+        self.needs = OutputNeeds::of(&rule);
+        self.rule = rule;
+        self.inputs.resize_columns(self.needs);
     }
 
-    /// Whether a running scrape of this target may have samples for the rule.
+    /// Whether a scrape of this target that is in progress may yield samples for the rule.
     pub(crate) fn is_fed_by(&self, key: u64) -> bool {
-        let source = self.sources.of(key).map(|number| &self.sources[number]);
-        let has_inputs = |own: &Source| {
-            !own.is_opening() || own.is_expected && !own.is_blank() || !own.slots.is_empty()
+        let source = self
+            .sources
+            .latest_of(key)
+            .map(|number| &self.sources[number]);
+        let has_inputs = |source: &Source| {
+            !source.began_without_values()
+                || source.is_expected && !source.has_no_state()
+                || !source.slots.is_empty()
         };
-        source.is_some_and(|own| own.left_ms.is_none() && has_inputs(own))
+        source.is_some_and(|source| source.left_ms.is_none() && has_inputs(source))
     }
 
-    /// Takes a `Note::Settings`. Only counters depend on them.
-    pub(crate) fn note_settings(&mut self, target: (u64, i64), settings: u64) {
+    /// Records a target's settings hash from a `Note::Settings`. Only rules with counter outputs
+    /// need it.
+    pub(crate) fn note_settings(&mut self, key: u64, at_ms: i64, settings: u64) {
         if self.needs.counters {
-            self.settings.set(target, settings);
+            self.settings.set(key, at_ms, settings);
         }
     }
 
-    /// Notes that a reload has changed the jobs.
-    pub(crate) fn doubt_unstated(&mut self) {
-        self.sources.retain(|_, own| {
-            own.baseline = own.baseline.if_stated();
+    /// Discards the baselines whose settings are unknown. Call it when a reload has changed the
+    /// jobs.
+    pub(crate) fn discard_unstated_baselines(&mut self) {
+        self.sources.retain(|_, source| {
+            source.baseline = source.baseline.if_settings_known();
             true
         });
     }
 
-    /// Completes the facts of a scrape. Call it in the order of the log, before the scrape waits.
-    pub(crate) fn with_settings(&mut self, scrape: &Scrape, facts: Facts) -> Facts {
+    /// Adds the target's current settings hash to a scrape's facts. Call it in WAL order, before
+    /// the scrape may be held back to wait for a snapshot.
+    pub(crate) fn with_settings(&mut self, scrape: &Scrape, facts: ScrapeFacts) -> ScrapeFacts {
         let next_slot_ms = scrape.timestamp_ms + facts.interval_ms;
         let settings = self.settings.renew(scrape.target.key, next_slot_ms);
-        Facts { settings, ..facts }
+        ScrapeFacts { settings, ..facts }
     }
 
-    /// Adds a scrape, or the staleness markers of a target that is gone. Returns whether its target
-    /// feeds the rule.
-    pub(crate) fn add(&mut self, scrape: &Scrape, facts: Facts) -> bool {
+    /// Adds a scrape, or the staleness markers of a target that is gone. Returns whether the rule
+    /// tracks the target and has taken the scrape.
+    pub(crate) fn add(&mut self, scrape: &Scrape, facts: ScrapeFacts) -> bool {
         if self.replicas.contains(&scrape.target.key) {
             return false;
         }
-        let shortened = record::without_unsent(scrape);
-        let (with_samples, at_ms) = (shortened.as_ref().unwrap_or(scrape), scrape.timestamp_ms);
-        let end_ms = self.end_of(at_ms);
-        if let Some(number) = self.sources.of(scrape.target.key) {
-            self.complete_ids(number, &scrape.target);
+        let shortened = record::without_unsent_series(scrape);
+        let with_samples = shortened.as_ref().unwrap_or(scrape);
+        let at_ms = scrape.timestamp_ms;
+        let end_ms = self.interval_end_for(at_ms);
+        if let Some(number) = self.sources.latest_of(scrape.target.key) {
+            self.convert_relative_ids(number, &scrape.target);
             let source = &mut self.sources[number];
             if scrape.layout.len == 0 && source.last_ms < at_ms {
-                // The second copy of a handover may end it before the markers that were announced.
+                // A duplicate handover can make the staleness markers come earlier than
+                // `Note::Removed` announced.
                 let (removed_ms, _) = source.removed.get_or_insert((at_ms, false));
                 *removed_ms = at_ms.min(*removed_ms);
             }
@@ -192,19 +209,20 @@ impl Collector {
         if !scrape.stale.is_empty() {
             self.add_markers(scrape, end_ms);
         }
-        let source = Some(with_samples).filter(|own| own.layout.len > 0);
-        let Some(number) = source.and_then(|own| self.source_for(own, facts)) else {
+        let source = Some(with_samples).filter(|scrape| scrape.layout.len > 0);
+        let Some(number) = source.and_then(|scrape| self.source_for(scrape, facts)) else {
             return false;
         };
-        let (source, is_up) = (&self.sources[number], record::is_up(with_samples));
+        let source = &self.sources[number];
+        let is_up = record::is_up(with_samples);
         let plan = source.plan.clone().expect("BUG: a source has no plan");
-        let step = Step {
+        let step = RecordContext {
             source: number,
             at_ms,
             end_ms,
-            firsts: self.firsts(source, facts, at_ms),
+            counts_first_values: self.counts_first_values(source, facts, at_ms),
         };
-        self.intervals.at(end_ms);
+        self.intervals.get_or_add(end_ms);
         self.add_samples(with_samples, &plan, step);
         let matched = plan.positions.len() as u64;
         self.counts.matched += matched;
@@ -214,8 +232,8 @@ impl Collector {
     }
 
     /// The end of the interval in which a scrape counts.
-    fn end_of(&self, at_ms: i64) -> i64 {
-        // One from far in the future was logged before the clock was set back.
+    fn interval_end_for(&self, at_ms: i64) -> i64 {
+        // A timestamp far in the future dates from before the clock was set back.
         let now_ms = self.process.now_ms;
         let at_ms = if at_ms > now_ms + LOOKBACK_MS {
             now_ms
@@ -228,58 +246,67 @@ impl Collector {
     /// Whether a sample at `at_ms` is no newer than `known_ms`. A `known_ms` in the future is
     /// ignored, because it dates from before the clock was set back.
     #[inline]
-    fn is_past(&self, at_ms: i64, known_ms: i64) -> bool {
+    fn is_not_newer(&self, at_ms: i64, known_ms: i64) -> bool {
         (at_ms..=self.process.now_ms).contains(&known_ms)
     }
 
-    /// The source of a scrape, with its plan. Returns `None` if the scrape has no inputs or was
-    /// already counted, which can happen when it is logged again after a disk failure.
-    fn source_for(&mut self, scrape: &Scrape, facts: Facts) -> Option<u32> {
-        let (key, at_ms) = (scrape.target.key, scrape.timestamp_ms);
-        let known = self.sources.of(key);
-        if known.is_some_and(|number| self.is_past(at_ms, self.sources[number].last_ms)) {
+    /// Finds or adds the source for a scrape, and updates its plan. Returns `None` if the scrape
+    /// has no inputs or was already counted, which can happen when it is appended again after a
+    /// disk failure.
+    fn source_for(&mut self, scrape: &Scrape, facts: ScrapeFacts) -> Option<u32> {
+        let key = scrape.target.key;
+        let at_ms = scrape.timestamp_ms;
+        let known = self.sources.latest_of(key);
+        if known.is_some_and(|number| self.is_not_newer(at_ms, self.sources[number].last_ms)) {
             return None;
         }
-        if let Some(own) = known.map(|number| &mut self.sources[number]) {
-            // A handover that was passed on in error holds if no slot lies between.
-            let is_next = own.is_expected && own.is_next(at_ms);
-            own.left_ms.take_if(|_| is_next);
+        if let Some(source) = known.map(|number| &mut self.sources[number]) {
+            // This node has forwarded the handover, but scrapes the target after all. The state is
+            // still valid if no scheduled scrape lies in between.
+            let is_next = source.is_expected && source.is_next_scrape(at_ms);
+            source.left_ms.take_if(|_| is_next);
         }
-        let number = known.filter(|number| self.goes_on(&self.sources[*number], at_ms));
+        let number = known.filter(|number| self.continues_source(&self.sources[*number], at_ms));
         let plan = number.and_then(|number| self.sources[number].plan.as_ref());
-        let plan = (plan.is_none_or(|plan| plan.layout != scrape.layout.id))
-            .then(|| self.plans.of(&self.rule, scrape));
-        let has_inputs = plan.as_ref().is_some_and(|own| !own.positions.is_empty());
+        let plan = plan
+            .is_none_or(|plan| plan.layout != scrape.layout.id)
+            .then(|| self.plans.plan_for(&self.rule, scrape));
+        let has_inputs = plan.as_ref().is_some_and(|plan| !plan.positions.is_empty());
         let number = number.or_else(|| self.add_source(scrape, facts, has_inputs))?;
         let source = &mut self.sources[number];
         if !source.is_of_this_run && self.process.had_other_jobs {
-            source.baseline = source.baseline.if_stated();
+            source.baseline = source.baseline.if_settings_known();
         }
         source.is_of_this_run = !self.process.is_replaying;
         source.dropped_ms = None;
         if std::mem::take(&mut source.is_expected) {
-            source.begin_by(at_ms, self.closed_ms, self.interval_ms);
+            source.count_from_scrape(at_ms, self.closed_ms, self.interval_ms);
         }
         source.removed.take_if(|(end_ms, _)| at_ms >= *end_ms);
-        (source.interval_ms, source.is_local) = (facts.interval_ms, facts.is_local);
+        source.interval_ms = facts.interval_ms;
+        source.is_local = facts.is_local;
         if let Some(plan) = plan {
-            self.follow(number, plan, scrape);
+            self.switch_plan(number, plan, scrape);
         }
         Some(number)
     }
 
-    /// Adds a source for a target that has none, if it needs one.
-    fn add_source(&mut self, scrape: &Scrape, facts: Facts, has_inputs: bool) -> Option<u32> {
-        let (key, at_ms) = (scrape.target.key, scrape.timestamp_ms);
-        // Any other target may get inputs on another node, so it relies on `Note::Unowned`.
+    /// Adds a source for a target that has no current one. Returns `None` if the target needs none,
+    /// because it has no inputs and was not taken over.
+    fn add_source(&mut self, scrape: &Scrape, facts: ScrapeFacts, has_inputs: bool) -> Option<u32> {
+        let key = scrape.target.key;
+        let at_ms = scrape.timestamp_ms;
+        // The remembered baseline is valid only for a target that cannot move. A clustered target
+        // may have gained inputs on another node, so it gets its baseline from `Note::Unowned`
+        // instead.
         let stays = self.process.takeovers.is_none() || facts.is_local;
-        let source = match self.settings.unmatched(key).filter(|_| stays) {
+        let source = match self.settings.unmatched_baseline(key).filter(|_| stays) {
             Some(baseline) => Source {
                 key,
                 baseline,
                 ..Source::default()
             },
-            None => self.new_source((key, at_ms), facts),
+            None => self.new_source(key, at_ms, facts),
         };
         if has_inputs || source.taken_ms.is_some() {
             self.settings.set_unmatched(key, false);
@@ -291,56 +318,64 @@ impl Collector {
         None
     }
 
-    fn new_source(&self, (key, at_ms): (u64, i64), facts: Facts) -> Source {
+    fn new_source(&self, key: u64, at_ms: i64, facts: ScrapeFacts) -> Source {
         let takeovers = self
             .process
             .takeovers
             .as_ref()
             .filter(|_| facts.may_have_moved());
-        // Another node may have counted the target, unless the cluster or the rule has just begun.
-        let is_taken = |own: &&Arc<Takeovers>| {
-            let first_ms = own
+        // Another node may have counted the target, unless the cluster has just started for the
+        // first time or the rule has just been added.
+        let is_taken = |takeovers: &&Arc<Takeovers>| {
+            let first_ms = takeovers
                 .first_start_ms()
-                .filter(|_| self.process.previous_ms == 0);
+                .filter(|_| self.process.previous_run_ms == 0);
             let began_ms = first_ms.unwrap_or(0).max(self.process.reloaded_ms);
-            self.sources.of(key).is_some() || at_ms - facts.interval_ms - own.delay_ms > began_ms
+            self.sources.latest_of(key).is_some()
+                || at_ms - facts.interval_ms - takeovers.takeover_delay_ms > began_ms
         };
-        // The scrapes that were waiting for another node are not in the checkpoint.
+        // Scrapes that the previous run held back while waiting for a snapshot are missing from the
+        // checkpoint.
         let may_have_waited = self.process.is_replaying
             && self.process.takeovers.is_some()
-            && matches!(facts.standing, Standing::Usual | Standing::Changed);
+            && matches!(
+                facts.standing,
+                ScrapeHistory::Usual | ScrapeHistory::Changed
+            );
         let taken_ms = (may_have_waited || takeovers.filter(is_taken).is_some()).then_some(at_ms);
         let takeovers = takeovers.filter(|_| !self.process.is_replaying);
         Source {
             key,
             lacks_past: takeovers.is_some(),
             taken_ms,
-            sum_from_ms: takeovers.map_or(0, |own| {
-                own.latest_ms(at_ms) + own.wait_ms(facts.interval_ms, self.interval_ms)
+            sum_from_ms: takeovers.map_or(0, |takeovers| {
+                takeovers.last_takeover_ms(at_ms)
+                    + takeovers.sum_delay_ms(facts.interval_ms, self.interval_ms)
             }),
             ..Source::default()
         }
     }
 
-    /// Gives a source the inputs of another layout.
-    fn follow(&mut self, number: u32, plan: Arc<Plan>, scrape: &Scrape) {
+    /// Switches a source to the plan of a new layout, and finds or adds the slot of each input.
+    fn switch_plan(&mut self, number: u32, plan: Arc<Plan>, scrape: &Scrape) {
         let mut guess = self.sources[number].slots.first().copied().unwrap_or(0);
         let slot = |((id, _), group): ((u64, bool), &u32)| {
-            let slot = self.inputs.slot((id, *group, number), guess);
+            let slot = self.inputs.find_or_add(id, *group, number, guess);
             guess = slot + 1;
             slot
         };
         let slots = plan
-            .ids(&scrape.target)
+            .input_ids(&scrape.target)
             .zip(&plan.groups)
             .map(slot)
             .collect();
-        self.inputs.fit(self.needs);
+        self.inputs.resize_columns(self.needs);
         let source = &mut self.sources[number];
-        (source.plan, source.slots) = (Some(plan), slots);
+        source.plan = Some(plan);
+        source.slots = slots;
     }
 
-    fn note_scrape(&mut self, number: u32, at_ms: i64, facts: Facts, is_up: bool) {
+    fn note_scrape(&mut self, number: u32, at_ms: i64, facts: ScrapeFacts, is_up: bool) {
         let source = &mut self.sources[number];
         source.last_ms = at_ms;
         source
@@ -357,25 +392,25 @@ impl Collector {
                 .slots
                 .iter()
                 .map(|slot| &self.inputs.list[*slot as usize]);
-            source.opening = Some((at_ms, inputs.map(|one| (one.id, one.value)).collect()));
+            source.opening = Some((at_ms, inputs.map(|input| (input.id, input.value)).collect()));
         }
     }
 
-    /// Whether the first value of an input counts as an increase. The first answer is for inputs
-    /// that have all labels of their target. The second is for the rest, which may have come from
-    /// another target before.
-    fn firsts(&self, source: &Source, facts: Facts, at_ms: i64) -> [bool; 2] {
-        let has_baseline = source.baseline.holds_for(facts.settings);
+    /// Whether the first value of a new input counts as an increase. Element 0 applies to inputs
+    /// that have all labels of their target. Element 1 applies to the rest, which another target
+    /// may have exposed before.
+    fn counts_first_values(&self, source: &Source, facts: ScrapeFacts, at_ms: i64) -> [bool; 2] {
+        let has_baseline = source.baseline.applies_to(facts.settings);
         match (self.rule.ignore_first_sample_interval_ms, facts.standing) {
             (Some(0), _) if self.process.takeovers.is_none() => [true; 2],
             (Some(for_ms), _) if at_ms < self.began_ms.saturating_add_unsigned(for_ms) => {
                 [false; 2]
             }
             _ if source.taken_ms.is_some() => [false; 2],
-            (_, Standing::Usual) => [true; 2],
-            (_, Standing::New) => [true, has_baseline],
-            (_, Standing::First) => [has_baseline; 2],
-            (_, Standing::Changed | Standing::Ignored) => [false; 2],
+            (_, ScrapeHistory::Usual) => [true; 2],
+            (_, ScrapeHistory::New) => [true, has_baseline],
+            (_, ScrapeHistory::First) => [has_baseline; 2],
+            (_, ScrapeHistory::Changed | ScrapeHistory::Ignored) => [false; 2],
         }
     }
 
@@ -383,7 +418,9 @@ impl Collector {
     /// run, that is the end of the run.
     fn dropped_ms(&self, source: &Source) -> Option<i64> {
         let is_earlier = !source.is_of_this_run && !self.process.is_replaying;
-        (source.dropped_ms).or(is_earlier.then_some(self.process.previous_ms))
+        source
+            .dropped_ms
+            .or(is_earlier.then_some(self.process.previous_run_ms))
     }
 
     /// The time by which a dropped target must have a new owner, even if no node has asked for its
@@ -391,53 +428,69 @@ impl Collector {
     fn owned_elsewhere_ms(&self, source: &Source) -> Option<(i64, &Takeovers)> {
         let takeovers = self.process.takeovers.as_deref()?;
         let dropped_ms = self.dropped_ms(source)?;
-        let is_awaited = self.process.resumed().is_some() && takeovers.was_among_last(dropped_ms);
-        let wait_ms = if is_awaited { RETURN_MS } else { 0 };
-        Some((takeovers.owned_ms(dropped_ms) + wait_ms, takeovers))
+        let is_awaited =
+            self.process.resumed_cluster().is_some() && takeovers.was_last_to_stop(dropped_ms);
+        let wait_ms = if is_awaited { PEER_WAIT_MS_MAX } else { 0 };
+        Some((takeovers.new_owner_ms(dropped_ms) + wait_ms, takeovers))
     }
 
     /// Whether a scrape at `at_ms` continues this source, because no other node can have counted
     /// the target in between.
-    fn goes_on(&self, source: &Source, at_ms: i64) -> bool {
+    fn continues_source(&self, source: &Source, at_ms: i64) -> bool {
         source.left_ms.is_none() && !self.is_scraped_elsewhere(source, at_ms)
     }
 
-    /// Whether another node has had time before `at_ms` to scrape a target that was given up.
+    /// Whether another node has had time to scrape a dropped target before `at_ms`.
     fn is_scraped_elsewhere(&self, source: &Source, at_ms: i64) -> bool {
         let owned = self.owned_elsewhere_ms(source);
-        owned.is_some_and(|(taken_ms, own)| {
-            // Its node may have crashed alone, and once more when all did.
-            let first_ms = (source.dropped_ms.map(|ms| ms + own.delay_ms))
-                .filter(|ms| own.has_crashed && own.had_peers && *ms < self.process.previous_ms);
-            at_ms - source.interval_ms - LATE_MS > first_ms.unwrap_or(taken_ms)
+        owned.is_some_and(|(taken_ms, takeovers)| {
+            // This node may have crashed twice: first alone, and later with all other nodes. The
+            // takeover after the first crash counts then.
+            let first_ms = source
+                .dropped_ms
+                .map(|ms| ms + takeovers.takeover_delay_ms)
+                .filter(|ms| {
+                    takeovers.has_crashed
+                        && takeovers.had_peers
+                        && *ms < self.process.previous_run_ms
+                });
+            at_ms - source.interval_ms - SCRAPE_DELAY_MS_MAX > first_ms.unwrap_or(taken_ms)
         })
     }
 
-    /// Records when each target was dropped, and when it got another owner. Both times are derived
-    /// from the end of the previous run, so the next restart would move them.
-    pub(crate) fn date_dropped(&mut self) {
-        let staying = self.sources.iter().filter(|(_, own)| own.left_ms.is_none());
-        let dropped = staying.filter_map(|(number, own)| {
-            let (taken_ms, _) = self.owned_elsewhere_ms(own)?;
+    /// Stores in each dropped source when it was dropped, and when its target got another owner.
+    /// Both times are derived from the end of the previous run, so they would otherwise shift with
+    /// the next restart.
+    pub(crate) fn store_drop_times(&mut self) {
+        let staying = self
+            .sources
+            .iter()
+            .filter(|(_, source)| source.left_ms.is_none());
+        let dropped = staying.filter_map(|(number, source)| {
+            let (taken_ms, _) = self.owned_elsewhere_ms(source)?;
             Some((
                 number,
-                self.is_scraped_elsewhere(own, self.closed_ms)
+                self.is_scraped_elsewhere(source, self.closed_ms)
                     .then_some(taken_ms),
             ))
         });
         for (number, left_ms) in Vec::from_iter(dropped) {
             let source = &mut self.sources[number];
-            source.dropped_ms.get_or_insert(self.process.previous_ms);
+            source
+                .dropped_ms
+                .get_or_insert(self.process.previous_run_ms);
             source.left_ms = left_ms;
         }
     }
 
     /// How long an input counts after its last sample, unless it gets a staleness marker.
     #[inline]
-    fn life_ms(&self, source: &Source) -> i64 {
+    fn staleness_ms(&self, source: &Source) -> i64 {
         let default_ms = LOOKBACK_MS
             .max(self.interval_ms)
             .max(2 * source.interval_ms);
-        (self.rule.staleness_interval_ms).map_or(default_ms, |ms| ms as i64)
+        self.rule
+            .staleness_interval_ms
+            .map_or(default_ms, |ms| ms as i64)
     }
 }

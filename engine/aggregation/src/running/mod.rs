@@ -1,58 +1,60 @@
 //! Runs one rule: passes it the shards' records, and closes its intervals when they are complete.
 
+mod absent_results;
 mod ending;
-mod others;
-mod outlook;
+mod wait_assessment;
 mod waiting;
 
-use crate::cell::Kind;
-use crate::checkpoint::{self, Checkpoints, Standpoint};
-use crate::collector::{Collector, Process};
-use crate::coverage::{Coverage, Facts, Standing};
-use crate::intake::HANDOVER_MS;
-use crate::messages::{Batch, Beginning, Item};
+use crate::cell::OutputKind;
+use crate::checkpoint::{self, Checkpoints, ReadProgress};
+use crate::collector::{Collector, ProcessState};
+use crate::coverage::{Coverage, ScrapeFacts, ScrapeHistory};
+use crate::intake::HANDOVER_TIMEOUT_MS;
+use crate::messages::{Batch, RecordKind, StartPositions};
 use crate::record::Note;
 use crate::results::Results;
-use crate::rules::{Rule, RuleFigures};
+use crate::rules::{Rule, RuleStats};
 use crate::{LOOKBACK_MS, Takeovers, round_down, round_up};
+use absent_results::AbsentNodeResults;
 use ahash::AHashMap;
-use others::Others;
 use ringscrape_wal::definition::{Id, Route, Target};
 use ringscrape_wal::scrape::{Position, Scrape};
 use std::sync::{Arc, PoisonError};
-use waiting::{News, Waiting};
+use waiting::{TargetEvent, WaitingTargets};
 
-/// A rule with a longer interval is saved this often, so that the log need not keep more.
-const SAVE_MS: i64 = 5 * 60_000;
-/// A scrape is logged when it ends, so the log is not in timestamp order. A record is late by at
+/// A rule whose interval is longer than this is also saved at this period, which limits how much of
+/// the WAL must be kept.
+const SAVE_INTERVAL_MS: i64 = 5 * 60_000;
+/// A scrape is appended when it ends, so the WAL is not in timestamp order. A record is late by at
 /// most its scrape timeout plus this margin.
-const SLACK_MS: i64 = 2_000;
+const LATENESS_MARGIN_MS: i64 = 2_000;
 /// The scrape timeout that is assumed when records do not state one.
-const TIMEOUT_MS: i64 = 10_000;
-const ROUTES_MAX: usize = 1_024;
+const DEFAULT_SCRAPE_TIMEOUT_MS: i64 = 10_000;
+const CACHED_ROUTES_MAX: usize = 1_024;
 
-/// How far a rule has come in one shard's log.
+/// How far a rule has read one shard's WAL.
 #[derive(Debug, Clone, Default)]
-struct Reading {
-    /// `None` until the shard has the rule.
-    beginning: Option<Beginning>,
+struct ShardProgress {
+    /// `None` until the shard has reported that it is ready to feed the rule.
+    start_positions: Option<StartPositions>,
     next: Position,
-    /// From where the saved checkpoint needs the log.
-    saved: Position,
-    /// All scrapes with timestamps up to this have been taken.
+    /// The position from which the WAL must be replayed after a restart from the last checkpoint.
+    checkpoint_position: Position,
+    /// The rule has read all of the shard's scrapes with timestamps up to this time.
     complete_ms: i64,
-    /// The generation of the shard's settings when the rule last reached the end of its log.
+    /// The generation of the shard's settings when the rule last reached the end of its WAL.
     generation: u64,
 }
 
-/// What a route says of a rule.
+/// Whether a record's route says that a given rule takes the record.
 #[derive(Debug, Clone, Copy)]
-enum Claim {
-    Covered(Facts),
-    /// The record was logged for the rule's endpoint at a time when the endpoint lacked the rule.
+enum RuleCoverage {
+    Covered(ScrapeFacts),
+    /// The record was written for the rule's endpoint at a time when the endpoint did not have the
+    /// rule.
     Uncovered,
-    /// The route states nothing for the endpoint. If the record `is_addressed` to the endpoint
-    /// anyway, `f3ba5ddf` has written it.
+    /// The route has no coverage for the endpoint. If it lists the endpoint anyway
+    /// (`is_addressed`), the record was written by the old release `f3ba5ddf`.
     Unstated {
         is_addressed: bool,
     },
@@ -60,50 +62,54 @@ enum Claim {
 
 /// One rule's state.
 #[derive(Debug)]
-pub(crate) struct Running {
+pub(crate) struct RunningRule {
     pub(crate) rule: Rule,
     collector: Collector,
     results: Results,
-    others: Others,
-    waiting: Waiting,
-    /// The intervals that end after this wait for other nodes.
-    held_ms: i64,
-    shards: Vec<Reading>,
-    claims: AHashMap<Id, Claim>,
-    /// The longest scrape timeout among the targets that feed it.
+    absent_results: AbsentNodeResults,
+    waiting: WaitingTargets,
+    /// Intervals that end after this time cannot be closed yet, because they wait for other nodes.
+    closable_until_ms: i64,
+    shards: Vec<ShardProgress>,
+    coverage_by_route: AHashMap<Id, RuleCoverage>,
+    /// The longest scrape timeout among the targets that feed the rule.
     timeout_ms: i64,
-    /// The checkpoint that was last read or written.
-    pub(crate) file: Option<u64>,
-    /// How far the rule had come, if it was restored from a checkpoint.
-    restored: Option<Standpoint>,
-    /// The checkpoint's results that have been found in the logs so far. It is set only during a
-    /// replay, and only if the previous run may have stopped before logging them all.
-    logged: Option<Vec<(Arc<Target>, i64)>>,
+    /// The file number of the checkpoint that was last read or written; `None` if there is none, or
+    /// the last write failed.
+    pub(crate) checkpoint_file: Option<u64>,
+    /// The progress that was stored in the checkpoint, if the rule was restored from one.
+    restored: Option<ReadProgress>,
+    /// The target and timestamp of each record of results that the replay has found in the WALs so
+    /// far. It is set only during a replay, and only if the previous run may have stopped before
+    /// appending all results of its checkpoint.
+    replayed_results: Option<Vec<(Arc<Target>, i64)>>,
     saved_ms: i64,
-    /// Whether other nodes may have taken this one for dead.
-    was_silent: bool,
+    /// Whether other nodes may have considered this node dead, because it has restarted or was
+    /// paused.
+    may_seem_dead: bool,
     /// The generation and the time of the settings that have removed the rule.
     pub(crate) removed: Option<(u64, i64)>,
-    figures: RuleFigures,
+    stats: RuleStats,
 }
 
-impl Running {
-    /// Continues the rule's checkpoint if there is one.
+impl RunningRule {
+    /// Starts a rule, from its checkpoint if there is one.
     pub(crate) fn new(
         rule: Rule,
-        process: &Process,
-        (shard_count, jobs_hash): (usize, u64),
+        process: &ProcessState,
+        shard_count: usize,
+        jobs_hash: u64,
         checkpoints: &mut dyn Checkpoints,
     ) -> Self {
         let naming = &rule.naming;
         let new = || Collector::new(naming.rule.clone(), naming.tenants.clone(), process.clone());
         let mut loaded = None;
-        for file in &rule.files {
+        for file in &rule.checkpoint_files {
             if loaded.is_none() {
                 checkpoints.load(&naming.rule.name, *file, &mut |bytes| {
                     let mut collector = new();
-                    let (standpoint, results) = checkpoint::read(bytes, &mut collector)?;
-                    loaded = Some((*file, standpoint, results, collector));
+                    let (progress, results) = checkpoint::read(bytes, &mut collector)?;
+                    loaded = Some((*file, progress, results, collector));
                     Ok(())
                 });
             }
@@ -111,63 +117,69 @@ impl Running {
         let mut this = Self {
             collector: new(),
             results: Results::default(),
-            others: Others::default(),
-            waiting: Waiting::default(),
-            held_ms: i64::MAX,
-            shards: vec![Reading::default(); shard_count],
-            claims: AHashMap::new(),
-            timeout_ms: TIMEOUT_MS,
-            file: None,
+            absent_results: AbsentNodeResults::default(),
+            waiting: WaitingTargets::default(),
+            closable_until_ms: i64::MAX,
+            shards: vec![ShardProgress::default(); shard_count],
+            coverage_by_route: AHashMap::new(),
+            timeout_ms: DEFAULT_SCRAPE_TIMEOUT_MS,
+            checkpoint_file: None,
             restored: None,
-            logged: None,
+            replayed_results: None,
             saved_ms: 0,
-            was_silent: process.takeovers.is_some(),
+            may_seem_dead: process.takeovers.is_some(),
             removed: None,
-            figures: RuleFigures::default(),
+            stats: RuleStats::default(),
             rule,
         };
-        this.results.last_ms.1 = this.rule.after_ms.unwrap_or(0);
-        // A rule that never closes an interval is late too.
-        this.figures.open_ms = round_up(process.now_ms + 1, this.collector.interval_ms());
-        this.publish(&[]);
-        if let Some((file, standpoint, results, collector)) = loaded {
-            (this.file, this.results, this.collector) = (Some(file), results, collector);
-            this.collector.process.previous_ms = standpoint.saved_ms;
+        this.results.last_ms.1 = this.rule.results_after_ms.unwrap_or(0);
+        // Publish the end of the first interval now, so that a rule that never closes an interval
+        // is reported as late.
+        this.stats.open_interval_end_ms =
+            round_up(process.now_ms + 1, this.collector.interval_ms());
+        this.publish_stats(&[]);
+        if let Some((file, progress, results, collector)) = loaded {
+            this.checkpoint_file = Some(file);
+            this.results = results;
+            this.collector = collector;
+            this.collector.process.previous_run_ms = progress.saved_ms;
             this.collector.process.had_other_jobs =
-                standpoint.jobs_hash != jobs_hash && this.rule.fate.is_none();
-            // After a change of the shard count the logs cannot show which results they have.
-            // Assume all, which is nearly always true.
-            let can_tell = standpoint.positions.len() == shard_count;
-            this.logged = (standpoint.are_results_new && can_tell).then(Vec::new);
-            this.restored = Some(standpoint);
+                progress.jobs_hash != jobs_hash && this.rule.final_action.is_none();
+            // After a change of the shard count, the WALs cannot show which results were appended.
+            // Assume that all were, which is nearly always true.
+            let can_tell = progress.positions.len() == shard_count;
+            this.replayed_results = (progress.are_results_new && can_tell).then(Vec::new);
+            this.restored = Some(progress);
         } else if process.takeovers.is_some() {
-            this.results.zeros_from_ms = process.started_ms + HANDOVER_MS + ending::AHEAD_MS;
+            this.results.zeros_from_ms =
+                process.started_ms + HANDOVER_TIMEOUT_MS + ending::CLOSE_AHEAD_MS;
         }
         this
     }
 
     pub(crate) fn set_rule(&mut self, rule: Rule, has_other_jobs: bool) {
         if has_other_jobs {
-            self.collector.doubt_unstated();
+            self.collector.discard_unstated_baselines();
         }
         self.collector.set_rule(rule.naming.rule.clone());
         self.rule = rule;
-        self.claims.clear();
+        self.coverage_by_route.clear();
     }
 
     pub(crate) fn set_takeovers(&mut self, takeovers: Arc<Takeovers>) {
-        let was_undecided = self.is_undecided();
+        let was_undecided = self.awaits_owners();
         if was_undecided && takeovers.had_peers && self.restored.is_none() {
             // The previous run could not save the rule.
             self.waiting.lost_ms = self.collector.process.now_ms;
         }
-        if takeovers.founded_ms == i64::MAX {
-            // Without owners, the cluster cannot tell an earlier crash from the stop of all.
+        if takeovers.bootstrapped_ms == i64::MAX {
+            // While there are no owners, `Takeovers` cannot distinguish an earlier crash from the
+            // stop of all nodes, so remember the time of the last loss here.
             self.waiting.lost_ms = self.lost_ms();
         }
         let process = &mut self.collector.process;
-        let is_brief = process.started_ms - process.previous_ms < LOOKBACK_MS;
-        self.was_silent &=
+        let is_brief = process.started_ms - process.previous_run_ms < LOOKBACK_MS;
+        self.may_seem_dead &=
             !(was_undecided && is_brief && takeovers.is_back_in_time(process.started_ms));
         process.takeovers = Some(takeovers);
     }
@@ -176,75 +188,88 @@ impl Running {
         self.collector.process.now_ms = now_ms;
     }
 
-    pub(crate) fn begin(&mut self, shard: usize, beginning: Beginning) {
+    pub(crate) fn begin(&mut self, shard: usize, beginning: StartPositions) {
         let next = match &self.restored {
-            Some(Standpoint { positions, .. }) if positions.len() == self.shards.len() => {
+            Some(ReadProgress { positions, .. }) if positions.len() == self.shards.len() => {
                 Position::new(positions[shard].0, positions[shard].1).min(beginning.run_start)
             }
             Some(_) => Position::default(),
-            // The backlog may have inputs: of a backfill, or of `f3ba5ddf`.
-            None if self.rule.after_ms.is_none() => beginning.cursor.min(beginning.added),
-            None => beginning.added,
+            // The backlog may hold inputs, from a backfill or from the old release `f3ba5ddf`.
+            None if self.rule.results_after_ms.is_none() => {
+                beginning.cursor.min(beginning.rule_added)
+            }
+            None => beginning.rule_added,
         };
         let reading = &mut self.shards[shard];
-        (reading.beginning, reading.next, reading.saved) = (Some(beginning), next, next);
+        reading.start_positions = Some(beginning);
+        reading.next = next;
+        reading.checkpoint_position = next;
     }
 
-    /// Whether it needs nothing of the logs but their new records.
+    /// Whether the rule has finished its replay and is not being removed, so that it needs only new
+    /// records.
     pub(crate) fn is_steady(&self) -> bool {
-        self.removed.is_none() && self.logged.is_none() && self.is_replayed()
+        self.removed.is_none() && self.replayed_results.is_none() && self.is_replayed()
     }
 
     pub(crate) fn replace_shards(&mut self, count: usize) {
-        self.shards = vec![Reading::default(); count];
+        self.shards = vec![ShardProgress::default(); count];
     }
 
-    /// The next position to read in a shard's log, or `None` until the shard has the rule.
-    pub(crate) fn next(&self, shard: usize) -> Option<Position> {
+    /// The next position to read in a shard's WAL, or `None` until the shard has the rule.
+    pub(crate) fn next_position(&self, shard: usize) -> Option<Position> {
         let reading = &self.shards[shard];
-        reading.beginning.map(|_| reading.next)
+        reading.start_positions.map(|_| reading.next)
     }
 
-    /// From where a shard must keep its log.
-    pub(crate) fn needs_log_from(&self, shard: usize) -> Position {
-        self.shards[shard].saved
+    /// The position from which a shard must keep its WAL for this rule.
+    pub(crate) fn needs_wal_from(&self, shard: usize) -> Position {
+        self.shards[shard].checkpoint_position
     }
 
-    /// The end of the next interval that cannot be closed before the shard has looked at its
-    /// scrapes.
+    /// The end of the next interval for which the shard must report its running scrapes before the
+    /// interval can be closed.
     pub(crate) fn awaited_ms(&self, shard: usize) -> i64 {
-        let (collector, complete_ms) = (&self.collector, self.shards[shard].complete_ms);
+        let collector = &self.collector;
+        let complete_ms = self.shards[shard].complete_ms;
         match collector.is_ahead_of_clock() {
             true => 0,
             false => round_up(
-                complete_ms.min(self.held_ms).max(collector.closed_ms()) + 1,
+                complete_ms
+                    .min(self.closable_until_ms)
+                    .max(collector.closed_ms())
+                    + 1,
                 collector.interval_ms(),
             ),
         }
     }
 
-    /// Takes a shard's records, unless earlier ones are missing.
-    pub(crate) fn take(&mut self, batch: &Batch, items: &[Item], now_ms: i64) {
+    /// Processes a batch of a shard's records, unless it begins after the rule's next position,
+    /// which would leave a gap.
+    pub(crate) fn add_batch(&mut self, batch: &Batch, items: &[RecordKind], now_ms: i64) {
         self.collector.process.now_ms = now_ms;
         let mut reading = self.shards[batch.shard].clone();
-        let is_early = match reading.beginning {
+        let is_early = match reading.start_positions {
             Some(_) => batch.from > reading.next,
-            None => self.rule.fate.is_some(),
+            None => self.rule.final_action.is_some(),
         };
         if is_early {
             return;
         }
-        if let Some(beginning) = reading.beginning {
+        if let Some(beginning) = reading.start_positions {
             for (entry, item) in batch.records.iter().zip(items) {
                 let is_replaying = entry.position < beginning.run_start;
-                if entry.position >= reading.next && (is_replaying || self.rule.fate.is_none()) {
+                if entry.position >= reading.next
+                    && (is_replaying || self.rule.final_action.is_none())
+                {
                     self.collector.process.is_replaying = is_replaying;
-                    self.take_record((&entry.scrape, entry.position), item, &mut reading);
+                    self.take_record(&entry.scrape, entry.position, item, &mut reading);
                 }
             }
             self.collector.process.is_replaying = false;
             reading.next = reading.next.max(batch.next);
-            // A log without new records ends where the previous run did.
+            // The batch has reached the end of the WAL, so all records of earlier runs have been
+            // read.
             if batch.end.is_some() {
                 reading.next = reading.next.max(beginning.run_start);
             }
@@ -252,10 +277,13 @@ impl Running {
         if let Some(end) = &batch.end {
             reading.generation = batch.generation;
             if end.is_paused {
-                (self.was_silent, self.waiting.lost_ms) = (true, now_ms);
+                self.may_seem_dead = true;
+                self.waiting.lost_ms = now_ms;
             }
-            if let Some((until_ms, running)) =
-                end.scrapes.as_ref().filter(|_| reading.beginning.is_some())
+            if let Some((until_ms, running)) = end
+                .scrapes
+                .as_ref()
+                .filter(|_| reading.start_positions.is_some())
             {
                 let feeding = running.iter().filter(|(key, _)| self.is_fed_by(*key));
                 reading.complete_ms = feeding
@@ -268,89 +296,103 @@ impl Running {
 
     fn take_record(
         &mut self,
-        (scrape, position): (&Arc<Scrape>, Position),
-        item: &Item,
-        reading: &mut Reading,
+        scrape: &Arc<Scrape>,
+        position: Position,
+        item: &RecordKind,
+        reading: &mut ShardProgress,
     ) {
-        let (at_ms, beginning) = (scrape.timestamp_ms, reading.beginning.unwrap_or_default());
-        let is_before_rule = self.restored.is_none() && position < beginning.added;
+        let at_ms = scrape.timestamp_ms;
+        let beginning = reading.start_positions.unwrap_or_default();
+        let is_before_rule = self.restored.is_none() && position < beginning.rule_added;
         let is_replica = match item {
-            Item::Scrape { is_replica } => *is_replica,
-            Item::Results => {
-                let is_own = self.logged.is_some() && self.is_addressed(&scrape.route);
-                let logged = self.logged.iter_mut().filter(|_| is_own);
+            RecordKind::Scrape { is_replica } => *is_replica,
+            RecordKind::Results => {
+                let is_of_rule =
+                    self.replayed_results.is_some() && self.is_addressed(&scrape.route);
+                let logged = self.replayed_results.iter_mut().filter(|_| is_of_rule);
                 return logged.for_each(|all| all.push((scrape.target.clone(), at_ms)));
             }
-            Item::Note(key, Note::Settings(settings), _) => {
-                return self.collector.note_settings((*key, at_ms), *settings);
+            RecordKind::Note(key, Note::Settings(settings), _) => {
+                return self.collector.note_settings(*key, at_ms, *settings);
             }
-            Item::Note(key, note, parcels) if !is_before_rule => {
-                let own = parcels.iter().find(|(id, _)| *id == self.rule.parcel_id());
-                let news = match (own, note) {
-                    (Some((_, own)), _) => News::Parcel(own.clone().into(), at_ms),
+            RecordKind::Note(key, note, snapshots) if !is_before_rule => {
+                let for_rule = snapshots
+                    .iter()
+                    .find(|(id, _)| *id == self.rule.snapshot_id());
+                let news = match (for_rule, note) {
+                    (Some((_, for_rule)), _) => {
+                        TargetEvent::Snapshot(for_rule.clone().into(), at_ms)
+                    }
                     (None, Note::Moved | Note::Arrived(_)) => return self.waiting.lost_ms = at_ms,
-                    (None, _) => News::Note(note.clone(), at_ms),
+                    (None, _) => TargetEvent::Note(note.clone(), at_ms),
                 };
-                return self.admit(*key, news);
+                return self.apply_or_hold(*key, news);
             }
-            Item::Note(..) | Item::Other => return,
+            RecordKind::Note(..) | RecordKind::Other => return,
         };
         let process = &mut self.collector.process;
         if at_ms <= process.now_ms {
-            reading.complete_ms = (reading.complete_ms).max(at_ms - self.timeout_ms - SLACK_MS);
+            reading.complete_ms = reading
+                .complete_ms
+                .max(at_ms - self.timeout_ms - LATENESS_MARGIN_MS);
             if process.is_replaying {
-                process.previous_ms = process.previous_ms.max(at_ms);
+                process.previous_run_ms = process.previous_run_ms.max(at_ms);
             }
         }
-        let facts = match self.claim(&scrape.route) {
-            // Records that state nothing come before all others.
-            Claim::Covered(_) | Claim::Uncovered if is_before_rule => {
-                reading.next = beginning.added;
+        let facts = match self.coverage_of(&scrape.route) {
+            // A new rule takes only those older records that have no coverage. They precede all
+            // others in the WAL, so skip ahead to where the rule was added.
+            RuleCoverage::Covered(_) | RuleCoverage::Uncovered if is_before_rule => {
+                reading.next = beginning.rule_added;
                 return;
             }
-            Claim::Covered(facts) if self.collector.process.is_replaying => facts,
-            Claim::Covered(facts) => facts.for_rule(self.rule.serial),
-            Claim::Unstated { is_addressed }
+            RuleCoverage::Covered(facts) if self.collector.process.is_replaying => facts,
+            RuleCoverage::Covered(facts) => facts.for_rule(self.rule.serial),
+            RuleCoverage::Unstated { is_addressed }
                 if is_addressed || position < beginning.backfill_until =>
             {
                 if is_replica {
                     return;
                 }
-                Facts::default()
+                ScrapeFacts::default()
             }
-            Claim::Uncovered | Claim::Unstated { .. } => return,
+            RuleCoverage::Uncovered | RuleCoverage::Unstated { .. } => return,
         };
-        if facts.standing != Standing::Ignored {
+        if facts.standing != ScrapeHistory::Ignored {
             let facts = self.collector.with_settings(scrape, facts);
-            self.admit(scrape.target.key, News::Scrape(scrape.clone(), facts));
+            self.apply_or_hold(
+                scrape.target.key,
+                TargetEvent::Scrape(scrape.clone(), facts),
+            );
         }
     }
 
     fn is_addressed(&self, route: &Route) -> bool {
         route
             .identities()
-            .any(|one| self.rule.identities.contains(one))
+            .any(|identity| self.rule.identities.contains(identity))
     }
 
-    fn claim(&mut self, route: &Route) -> Claim {
-        if let Some(claim) = self.claims.get(&route.id) {
+    fn coverage_of(&mut self, route: &Route) -> RuleCoverage {
+        if let Some(claim) = self.coverage_by_route.get(&route.id) {
             return *claim;
         }
-        let has_rule = |own: Coverage| {
-            own.fingerprints()
+        let has_rule = |coverage: Coverage| {
+            coverage
+                .fingerprints()
                 .contains(&self.rule.naming.rule.fingerprint)
         };
         let claim = match Coverage::in_route(route, &self.rule.identities).map(has_rule) {
-            Some(true) => Claim::Covered(Facts::in_route(route).unwrap_or_default()),
-            Some(false) => Claim::Uncovered,
-            None => Claim::Unstated {
+            Some(true) => RuleCoverage::Covered(ScrapeFacts::in_route(route).unwrap_or_default()),
+            Some(false) => RuleCoverage::Uncovered,
+            None => RuleCoverage::Unstated {
                 is_addressed: self.is_addressed(route),
             },
         };
-        if self.claims.len() == ROUTES_MAX {
-            self.claims.clear();
+        if self.coverage_by_route.len() == CACHED_ROUTES_MAX {
+            self.coverage_by_route.clear();
         }
-        self.claims.insert(route.id, claim);
+        self.coverage_by_route.insert(route.id, claim);
         claim
     }
 
@@ -363,52 +405,62 @@ impl Running {
         let complete_ms = self
             .shards
             .iter()
-            .map(|own| own.complete_ms)
+            .map(|reading| reading.complete_ms)
             .min()
             .unwrap_or(0);
-        let (now_ms, closed_ms) = (self.collector.process.now_ms, self.collector.closed_ms());
-        self.held_ms = self.tend_waits(complete_ms);
-        if complete_ms == 0 || self.is_undecided() {
+        let now_ms = self.collector.process.now_ms;
+        let closed_ms = self.collector.closed_ms();
+        self.closable_until_ms = self.expire_waits(complete_ms);
+        if complete_ms == 0 || self.awaits_owners() {
             return Vec::new();
         }
         let mut records = Vec::new();
-        if self.logged.is_some() && self.is_replayed() {
-            // The checkpoint stays as it is until these are in the logs.
-            (records, self.saved_ms) = (self.unlogged(), now_ms);
+        if self.replayed_results.is_some() && self.is_replayed() {
+            // Postpone the next periodic checkpoint, so that these results reach the WALs first.
+            records = self.unwritten_results();
+            self.saved_ms = now_ms;
         }
-        if !self.was_silent || complete_ms > now_ms - LOOKBACK_MS {
-            records.extend(self.close_until(complete_ms.min(now_ms).min(self.held_ms)));
+        if !self.may_seem_dead || complete_ms > now_ms - LOOKBACK_MS {
+            records.extend(self.close_until(complete_ms.min(now_ms).min(self.closable_until_ms)));
         }
         let has_closed = self.collector.closed_ms() != closed_ms;
-        if has_closed || now_ms.abs_diff(self.saved_ms) >= SAVE_MS as u64 {
+        if has_closed || now_ms.abs_diff(self.saved_ms) >= SAVE_INTERVAL_MS as u64 {
             self.save(has_closed, jobs_hash, checkpoints);
-            self.publish(&records);
+            self.publish_stats(&records);
         }
         records
     }
 
-    /// Whether it has taken all records of earlier runs.
+    /// Whether the rule has read all records of earlier runs.
     fn is_replayed(&self) -> bool {
-        (self.shards.iter()).all(|own| own.beginning.is_some_and(|it| own.next >= it.run_start))
+        self.shards.iter().all(|reading| {
+            reading
+                .start_positions
+                .is_some_and(|beginning| reading.next >= beginning.run_start)
+        })
     }
 
-    /// Which targets count here is not known until the cluster has owners.
-    fn is_undecided(&self) -> bool {
+    /// Whether the rule must wait for the cluster to have owners, before it can know which targets
+    /// count on this node.
+    fn awaits_owners(&self) -> bool {
         let takeovers = self.collector.process.takeovers.as_ref();
-        self.was_silent && takeovers.is_some_and(|own| own.founded_ms == i64::MAX)
+        self.may_seem_dead
+            && takeovers.is_some_and(|takeovers| takeovers.bootstrapped_ms == i64::MAX)
     }
 
     fn close_until(&mut self, until_ms: i64) -> Vec<Scrape> {
-        let (now_ms, interval_ms) = (self.collector.process.now_ms, self.collector.interval_ms());
+        let now_ms = self.collector.process.now_ms;
+        let interval_ms = self.collector.interval_ms();
         if self.collector.is_ahead_of_clock() {
             self.collector
                 .skip_to(round_up(now_ms, interval_ms), i64::MAX);
             self.results.last_ms = (0, 0);
         }
-        // Others may have ended this node's results by now, so earlier ones would be refused.
-        let latest_ms = round_down(now_ms + SLACK_MS, interval_ms);
-        if std::mem::take(&mut self.was_silent)
-            && self.file.is_some()
+        // Peers may have marked this node's results stale by now, and receivers would refuse older
+        // results. So skip to the latest interval.
+        let latest_ms = round_down(now_ms + LATENESS_MARGIN_MS, interval_ms);
+        if std::mem::take(&mut self.may_seem_dead)
+            && self.checkpoint_file.is_some()
             && latest_ms > self.collector.closed_ms()
         {
             self.collector.skip_to(latest_ms, latest_ms - 1);
@@ -425,12 +477,12 @@ impl Running {
 
     /// Closes the next interval, and gives its results the timestamp `at_ms`.
     fn close(&mut self, end_ms: i64, at_ms: i64) -> Vec<Scrape> {
-        let mut records = self.unlogged();
-        self.others.add(&self.collector);
+        let mut records = self.unwritten_results();
+        self.absent_results.add(&self.collector);
         let cells = self.collector.close(end_ms);
-        self.figures.inputs = cells.iter().map(|(_, cell)| cell.inputs).sum();
-        self.figures.matches_nothing = cells.is_empty()
-            && self.figures.counts.matched + self.collector.counts.matched == 0
+        self.stats.inputs = cells.iter().map(|(_, cell)| cell.inputs).sum();
+        self.stats.matches_nothing = cells.is_empty()
+            && self.stats.counts.matched + self.collector.counts.matched == 0
             && end_ms
                 > self
                     .collector
@@ -439,83 +491,91 @@ impl Running {
                     .max(self.collector.began_ms());
         self.results.intervals +=
             u64::from(!cells.is_empty() || end_ms > self.collector.began_ms());
-        let at_ms = self.results.next_ms(at_ms);
+        let at_ms = self.results.next_timestamp_ms(at_ms);
         records.extend(
             self.results
-                .update(&self.rule.naming, cells, Kind::ALL, at_ms),
+                .update(&self.rule.naming, cells, OutputKind::ALL, at_ms),
         );
-        records.extend(self.others.take_due(&self.rule.naming, &self.collector));
+        records.extend(
+            self.absent_results
+                .take_due(&self.rule.naming, &self.collector),
+        );
         records
     }
 
-    /// The results in the checkpoint that the previous run did not get into the logs.
-    fn unlogged(&mut self) -> Vec<Scrape> {
-        let Some(logged) = self.logged.take() else {
+    /// The results in the checkpoint that the previous run failed to append to the WALs.
+    fn unwritten_results(&mut self) -> Vec<Scrape> {
+        let Some(logged) = self.replayed_results.take() else {
             return Vec::new();
         };
         let mut records = self.results.records(&self.rule.naming);
-        records.retain(|own| {
+        records.retain(|scrape| {
             let mut at_its_time = logged
                 .iter()
-                .filter(|(_, at_ms)| *at_ms == own.timestamp_ms);
-            !at_its_time.any(|(it, _)| it.key == own.target.key && it.labels == own.target.labels)
+                .filter(|(_, at_ms)| *at_ms == scrape.timestamp_ms);
+            !at_its_time.any(|(target, _)| {
+                target.key == scrape.target.key && target.labels == scrape.target.labels
+            })
         });
         records
     }
 
-    /// Saves the rule before its new results are logged, so that no restart goes on from a lower
-    /// total than the receiver has. For the same reason, an older checkpoint is given up in any
-    /// case.
+    /// Writes the rule's checkpoint. This happens before new results are appended, so that no
+    /// restart continues from a lower total than the receiver has. For the same reason, the
+    /// previous checkpoint is abandoned even if the write fails.
     pub(crate) fn save(
         &mut self,
         are_results_new: bool,
         jobs_hash: u64,
         checkpoints: &mut dyn Checkpoints,
     ) {
-        // Until the last results are known to be logged, they are looked for from the old
-        // positions.
-        if self.removed.is_some() || self.logged.is_some() {
+        // While the replay is still looking for the last results in the WALs, the old checkpoint's
+        // positions must remain.
+        if self.removed.is_some() || self.replayed_results.is_some() {
             return;
         }
         if self.is_replayed() {
-            self.collector.date_dropped();
+            self.collector.store_drop_times();
         }
-        let standpoint = Standpoint {
+        let progress = ReadProgress {
             positions: Vec::from_iter(
                 self.shards
                     .iter()
-                    .map(|own| (own.next.segment, own.next.offset)),
+                    .map(|reading| (reading.next.segment, reading.next.offset)),
             ),
             saved_ms: self.collector.process.now_ms,
             jobs_hash,
             are_results_new,
         };
-        let (state, file) = (
-            (&standpoint, &self.results, &self.collector),
-            self.rule.files[0],
-        );
-        let write = |out: &mut dyn std::io::Write| checkpoint::write(state, out);
-        self.file = checkpoints
+        let results = &self.results;
+        let collector = &self.collector;
+        let file = self.rule.checkpoint_files[0];
+        let write =
+            |out: &mut dyn std::io::Write| checkpoint::write(&progress, results, collector, out);
+        self.checkpoint_file = checkpoints
             .save(&self.rule.naming.rule.name, file, &write)
             .then_some(file);
-        self.figures.saves_failed += u64::from(self.file.is_none());
-        self.saved_ms = standpoint.saved_ms;
-        self.shards.iter_mut().for_each(|own| own.saved = own.next);
+        self.stats.saves_failed += u64::from(self.checkpoint_file.is_none());
+        self.saved_ms = progress.saved_ms;
+        self.shards
+            .iter_mut()
+            .for_each(|reading| reading.checkpoint_position = reading.next);
     }
 
-    fn publish(&mut self, records: &[Scrape]) {
-        let (figures, collector) = (&mut self.figures, &mut self.collector);
-        figures.counts += std::mem::take(&mut collector.counts);
-        figures.results += records.iter().map(samples).sum::<u64>();
-        figures.series = self.results.series();
+    fn publish_stats(&mut self, records: &[Scrape]) {
+        let stats = &mut self.stats;
+        let collector = &mut self.collector;
+        stats.counts += std::mem::take(&mut collector.counts);
+        stats.results += records.iter().map(samples).sum::<u64>();
+        stats.series = self.results.series();
         if collector.closed_ms() > 0 {
-            figures.open_ms = collector.closed_ms() + collector.interval_ms();
+            stats.open_interval_end_ms = collector.closed_ms() + collector.interval_ms();
         }
         *self
             .rule
-            .figures
+            .stats
             .lock()
-            .unwrap_or_else(PoisonError::into_inner) = *figures;
+            .unwrap_or_else(PoisonError::into_inner) = *stats;
     }
 
     pub(crate) fn sweep(&mut self) {

@@ -14,7 +14,7 @@ fn with_open_interval(rule: &str, node: Option<&str>) -> Process {
     process
 }
 
-fn with_rule(rule: &str) -> Vec<Arc<Endpoint>> {
+fn with_rule(rule: &str) -> Vec<Arc<EndpointConfig>> {
     endpoints(&format!(
         "aggregation: {{rules: [{{interval: 10s, {rule}}}]}}"
     ))
@@ -27,7 +27,7 @@ fn restart_with(process: &mut Process, second: i64, rule: &str) {
 }
 
 fn catch_up(process: &mut Process, second: i64, flushes: bool) {
-    let settings = process.earlier().catching_up(flushes);
+    let settings = process.earlier().catch_up_settings(flushes);
     process.now_ms = ms(second);
     process.start(settings.into());
     process.run_until(second);
@@ -42,7 +42,7 @@ fn a_start_without_a_rule_sends_its_open_interval_and_ends_its_results() {
             process.stop(14);
         }
         process.endpoints = endpoints("");
-        // The first of these starts ends before it has read the log.
+        // The first of these starts ends before it has read the WAL.
         process.restart(15, 2);
         process.restart(16, 2);
         process.run_until(16);
@@ -70,7 +70,12 @@ fn a_changed_rule_continues_the_series_in_the_same_stripe() {
         }
         assert_eq!(process.series("samples job=j"), expected);
         let key = process.results[0].target.key;
-        assert!(process.results.iter().all(|own| own.target.key == key));
+        assert!(
+            process
+                .results
+                .iter()
+                .all(|scrape| scrape.target.key == key)
+        );
     }
 }
 
@@ -120,12 +125,14 @@ fn results_that_a_kill_has_lost_are_logged_before_the_next_interval_ends() {
 #[test]
 fn a_reload_without_dedup_interval_leaves_a_held_sample_to_the_next_owner() {
     let mut process = with_open_interval(&format!("{RULE}, dedup_interval: 10s"), Some("a"));
-    let Shard { intake, log, .. } = process.shard(1);
+    let Shard { intake, wal, .. } = process.shard(1);
     let handover = ("b".into(), scrape(1, 13, &[("x", 4.0)]).into());
-    intake.hand_over(handover, (ms(14), ms(18)), log, ms(14));
+    intake.hand_over(handover, (ms(14), ms(18)), wal, ms(14));
     process.run_until(14);
     process.rules.apply(&with_rule(RULE), JOBS, ms(15));
-    process.tell(Input::Settings(process.rules.settings().clone()));
+    process.tell(AggregatorMessage::Settings(
+        process.rules.settings().clone(),
+    ));
     process.run_until(20);
     assert_eq!(
         process.series("samples job=j ringscrape_node=a"),
@@ -135,14 +142,16 @@ fn a_reload_without_dedup_interval_leaves_a_held_sample_to_the_next_owner() {
 
 #[test]
 fn of_two_endpoints_that_come_from_one_each_runs_its_rule() {
-    let (mut rules, before) = (Rules::default(), with_rule(RULE));
+    let mut rules = Rules::default();
+    let before = with_rule(RULE);
     rules.apply(&before, JOBS, ms(0));
     let successors = ["b", "c"].map(|name| {
-        let mut own = Endpoint::clone(&before[0]);
-        (own.identity, own.former_identities) = (name.to_owned(), vec!["a".to_owned()]);
+        let mut own = EndpointConfig::clone(&before[0]);
+        own.identity = name.to_owned();
+        own.former_identities = vec!["a".to_owned()];
         Arc::new(own)
     });
     rules.apply(&successors, JOBS, ms(1));
-    let continue_it = rules.settings().rules.iter().map(|own| own.serial == 1);
+    let continue_it = rules.settings().rules.iter().map(|rule| rule.serial == 1);
     assert_eq!(Vec::from_iter(continue_it), [true, false]);
 }

@@ -13,7 +13,7 @@ fn a_counter_goes_on_after_a_failed_scrape_a_gap_and_a_change_of_its_block() {
     process.scrape(1, 25, &[]);
     process.scrape(1, 35, &[("y", 0.0), ("x", 103.0)]);
     process.scrape(1, 45, &[("y", 0.0)]);
-    // A rule has read `job`, so the block spells it out.
+    // A rule has read `job`, so that label is stored in the block.
     process.scrape(1, 55, &[("x job=j", 106.0)]);
     process.scrape(1, 65, &[("x", 2.0), ("x new=1", 10.0)]);
     process.run_until(70);
@@ -102,8 +102,8 @@ fn a_target_that_returns_after_its_inputs_are_forgotten_has_no_new_ones() {
     process.job.interval_ms = 120_000;
     process.scrape(1, 1, &[("y", 1.0)]);
     process.scrape(1, 5, &[("x", 1000.0)]);
-    let Shard { intake, log, .. } = process.shard(1);
-    intake.forget(1, log, ms(6));
+    let Shard { intake, wal, .. } = process.shard(1);
+    intake.forget(1, wal, ms(6));
     (1..100).for_each(|interval| process.run_until(10 * interval));
     process.scrape(1, 995, &[("x", 1000.0)]);
     process.run_until(1000);
@@ -153,7 +153,7 @@ fn a_series_that_another_target_brings_is_the_same_input() {
     assert_eq!(sums, "10:1000000 20:1000002 30:1000006");
 }
 
-/// Logs three targets, of which one comes late, fails and is reset.
+/// Appends scrapes of three targets, of which one comes late, fails and is reset.
 fn scrape_all(process: &mut Process, second: i64) {
     let value = (second * second) as f64;
     process.scrape(1, second, &[("x", value), ("x a=1", 2.0 * value)]);
@@ -206,7 +206,7 @@ fn records_that_are_rewritten_before_a_restart_count_once() {
     process.run_until(20);
     let shard = process.shard(1);
     for entry in shard.batch(Position::default()).records {
-        shard.log.append(entry.scrape, ms(20));
+        shard.wal.append(entry.scrape, ms(20));
     }
     process.restart(21, 1);
     process.scrape(1, 25, &[("x", 125.0)]);
@@ -252,16 +252,16 @@ fn a_move_counts_each_increase_and_each_gauge_once() {
         a.scrape(1, second, &[("x", 100.0 + second as f64)]);
     }
     a.run_until(23);
-    let Shard { intake, log, .. } = a.shard(1);
+    let Shard { intake, wal, .. } = a.shard(1);
     let handover = ("b".into(), scrape(1, 22, &[("x", 0.0)]).into());
-    intake.hand_over(handover, (ms(23), ms(32)), log, ms(23));
+    intake.hand_over(handover, (ms(23), ms(32)), wal, ms(23));
     a.run_until(23);
     let (_, handover) = a.shard(1).intake.take_handovers(ms(23)).next().unwrap();
     let bytes = ringscrape_wal::handover::encode(&[handover]);
     let handover = &ringscrape_wal::handover::decode(&bytes).unwrap()[0];
     b.run_until(23);
-    let Shard { intake, log, .. } = b.shard(1);
-    intake.receive(handover, true, log, ms(23));
+    let Shard { intake, wal, .. } = b.shard(1);
+    intake.receive_handover(handover, true, wal, ms(23));
     b.scrape(1, 32, &[("x", 132.0)]);
     // This one comes without a handover, and the next is a second replica.
     b.scrape(2, 33, &[("x", 1000.0)]);
@@ -287,17 +287,17 @@ fn a_handover_that_is_passed_on_counts_once_in_each_interval() {
     a.scrape(1, 8, &[("x", 108.0)]);
     a.scrape(1, 13, &[("x", 113.0)]);
     a.run_until(13);
-    let Shard { intake, log, .. } = a.shard(1);
+    let Shard { intake, wal, .. } = a.shard(1);
     let handover = ("b".into(), scrape(1, 13, &[("x", 0.0)]).into());
-    intake.hand_over(handover, (ms(14), ms(18)), log, ms(14));
+    intake.hand_over(handover, (ms(14), ms(18)), wal, ms(14));
     a.run_until(14);
     let (_, handover) = a.shard(1).intake.take_handovers(ms(14)).next().unwrap();
-    let Shard { intake, log, .. } = b.shard(1);
-    intake.receive(&handover, false, log, ms(14));
-    intake.pass_on(1, log, ms(21));
+    let Shard { intake, wal, .. } = b.shard(1);
+    intake.receive_handover(&handover, false, wal, ms(14));
+    intake.note_forwarded(1, wal, ms(21));
     // It has not yet closed the interval that has just ended.
-    let Shard { intake, log, .. } = c.shard(1);
-    intake.receive(&passed_on(&handover, ms(21)), true, log, ms(21));
+    let Shard { intake, wal, .. } = c.shard(1);
+    intake.receive_handover(&forwarded_handover(&handover, ms(21)), true, wal, ms(21));
     c.scrape(1, 23, &[("x", 123.0)]);
     b.run_until(30);
     c.run_until(30);
@@ -312,12 +312,13 @@ fn a_damaged_checkpoint_is_refused() {
     let mut process = Process::new(TOTAL, 2, None);
     process.scrape(1, 5, &[("x", 1.0)]);
     process.run_until(10);
-    let (good, rule) = (process.checkpoint(), &process.rules.settings().rules[0]);
+    let good = process.checkpoint();
+    let rule = &process.rules.settings().rules[0];
     let is_read = |bytes: &[u8]| {
         let mut new = Collector::new(
             rule.naming.rule.clone(),
             None,
-            collector::Process::default(),
+            collector::ProcessState::default(),
         );
         checkpoint::read(bytes, &mut new).is_ok()
     };

@@ -1,4 +1,4 @@
-//! Runs the intakes and the aggregator of one process on logs in memory, with a made-up clock. The
+//! Runs the intakes and the aggregator of one process on WALs in memory, with a fake clock. The
 //! simulator runs them in a cluster.
 
 mod changes;
@@ -7,11 +7,11 @@ mod outputs;
 mod raw;
 mod waiting;
 
-use crate::labels::{self, Series};
+use crate::labels::{self, SeriesLabels};
 use crate::*;
 use ringscrape_config::{Config, read_aggregation_rule};
 use ringscrape_model::labels::LabelsBuilder;
-use ringscrape_model::settings::Endpoint;
+use ringscrape_model::settings::EndpointConfig;
 use ringscrape_wal::definition::{Block, BlockEntry, BlockLabels, Hole};
 use ringscrape_wal::definition::{Layout, Route, Run, Target};
 use ringscrape_wal::log::{LogOptions, ShardLog};
@@ -33,18 +33,20 @@ fn ms(seconds: i64) -> i64 {
     START_MS + seconds * 1_000
 }
 
-fn endpoints(keys: &str) -> Vec<Arc<Endpoint>> {
+fn endpoints(keys: &str) -> Vec<Arc<EndpointConfig>> {
     let text = format!("remote_write: [{{name: a, url: 'http://a/', {keys}}}]");
     let config = Config::parse(Path::new("/r.yml"), &text, &|_| None).expect("a valid file");
-    config.remote_write
+    config.endpoints()
 }
 
 /// A new block of series written as `NAME LABEL=VALUE ...`, with both labels of the target.
 fn run(series: &[&str]) -> Run {
-    let (mut bytes, mut entries, mut holes) = (Vec::new(), Vec::new(), Vec::new());
-    for one in series {
+    let mut bytes = Vec::new();
+    let mut entries = Vec::new();
+    let mut holes = Vec::new();
+    for text in series {
         let mut own = LabelsBuilder::new();
-        for word in one.split(' ') {
+        for word in text.split(' ') {
             let (name, value) = word.split_once('=').unwrap_or(("__name__", word));
             own.set_text(name, value);
         }
@@ -117,7 +119,8 @@ fn samples(record: &Scrape) -> Vec<(String, f64)> {
     for run in record.layout.runs.iter().chain(&record.stale) {
         let block = run.block.labels.get();
         for (index, (position, value)) in (run.from..run.to).zip(&mut values) {
-            let (mut series, mut own) = (Series::default(), LabelsBuilder::new());
+            let mut series = SeriesLabels::default();
+            let mut own = LabelsBuilder::new();
             assert!(series.read(&block, index, &record.target));
             series.copy_to(&mut own);
             let words = own.iter().map(|(name, _)| match name {
@@ -136,7 +139,12 @@ fn samples(record: &Scrape) -> Vec<(String, f64)> {
 struct Files(BTreeMap<u64, Vec<u8>>);
 
 impl Checkpoints for Files {
-    fn load(&mut self, _: &str, file: u64, read: &mut dyn FnMut(&[u8]) -> Result<(), Damaged>) {
+    fn load(
+        &mut self,
+        _: &str,
+        file: u64,
+        read: &mut dyn FnMut(&[u8]) -> Result<(), DamagedCheckpoint>,
+    ) {
         if let Some(bytes) = self.0.get(&file) {
             read(bytes).expect("the checkpoint is whole");
         }
@@ -161,17 +169,17 @@ impl Checkpoints for Files {
 
 struct Shard {
     intake: Intake,
-    log: ShardLog,
+    wal: ShardLog,
     read: Option<Read>,
 }
 
 impl Shard {
     fn new() -> Self {
-        let mut log = ShardLog::new(LogOptions::default(), 1);
-        log.keep_unread_from(Some(Position::default()));
+        let mut wal = ShardLog::new(LogOptions::default(), 1);
+        wal.keep_unread_from(Some(Position::default()));
         Self {
             intake: Intake::default(),
-            log,
+            wal,
             read: None,
         }
     }
@@ -179,10 +187,10 @@ impl Shard {
     fn batch(&self, from: Position) -> Batch {
         let mut batch = Batch {
             from,
-            next: from.max(self.log.tail_start()),
+            next: from.max(self.wal.tail_start()),
             ..Batch::default()
         };
-        while let TailRead::Entry(entry) = self.log.tail_after(batch.next) {
+        while let TailRead::Entry(entry) = self.wal.tail_after(batch.next) {
             batch.next = entry.end;
             batch.records.push(entry.clone());
         }
@@ -192,14 +200,14 @@ impl Shard {
 
 /// A process with one endpoint.
 struct Process {
-    endpoints: Vec<Arc<Endpoint>>,
+    endpoints: Vec<Arc<EndpointConfig>>,
     node: Node,
     rules: Rules,
     aggregator: Aggregator,
     shards: Vec<Shard>,
     files: Files,
     now_ms: i64,
-    /// What holds for the next scrapes.
+    /// The target properties that the next scrapes get.
     job: Scraped,
     jobs: JobHashes,
     /// The series of each target's last scrape.
@@ -207,9 +215,10 @@ struct Process {
     /// The scrapes that have not ended.
     running: Vec<(u64, i64)>,
     results: Vec<Scrape>,
-    /// Whether results are lost between the checkpoint and the log.
+    /// Whether results are lost between the checkpoint and the WAL.
     is_dying: bool,
-    /// What it learns at a start. Unless it has had peers, its questions are answered by nobody.
+    /// The cluster state that the process gets when it starts. Unless it has had peers, its
+    /// inquiries get no responses.
     takeovers: Takeovers,
 }
 
@@ -232,7 +241,7 @@ impl Process {
                 is_clustered: node.is_some(),
             },
             rules: Rules::default(),
-            aggregator: Aggregator::new((0, shard_of), false, 0),
+            aggregator: Aggregator::new(0, shard_of, false, 0),
             shards: Vec::new(),
             files: Files::default(),
             now_ms: 0,
@@ -253,9 +262,10 @@ impl Process {
         process
     }
 
-    /// Starts again from the checkpoint, with new logs if the number of shards differs.
+    /// Starts again from the checkpoint, with new WALs if the number of shards differs.
     fn restart(&mut self, second: i64, shards: usize) {
-        (self.now_ms, self.is_dying) = (ms(second), false);
+        self.now_ms = ms(second);
+        self.is_dying = false;
         if shards != self.shards.len() {
             self.shards = (0..shards).map(|_| Shard::new()).collect();
         }
@@ -264,42 +274,43 @@ impl Process {
         self.start(self.rules.settings().clone());
     }
 
-    fn earlier(&mut self) -> Earlier {
-        Earlier::load(&mut self.files, read_aggregation_rule)
+    fn earlier(&mut self) -> PreviousRules {
+        PreviousRules::load(&mut self.files, read_aggregation_rule)
     }
 
     fn start(&mut self, settings: Arc<Settings>) {
         let shards = self.shards.len();
-        self.aggregator = Aggregator::new((shards, shard_of), self.node.is_clustered, self.now_ms);
+        self.aggregator = Aggregator::new(shards, shard_of, self.node.is_clustered, self.now_ms);
         for shard in &mut self.shards {
             (shard.intake, shard.read) = Default::default();
             shard.intake.configure(&settings);
         }
-        self.tell(Input::Settings(settings.clone()));
+        self.tell(AggregatorMessage::Settings(settings.clone()));
         if self.node.is_clustered {
-            self.tell(Input::Takeovers(self.takeovers.clone()));
+            self.tell(AggregatorMessage::Takeovers(self.takeovers.clone()));
         }
-        for (shard, rule) in (0..shards).flat_map(|at| settings.all_rules().map(move |it| (at, it)))
+        for (shard, rule) in
+            (0..shards).flat_map(|at| settings.all_rules().map(move |rule| (at, rule)))
         {
-            let end = self.shards[shard].log.end();
-            let beginning = Beginning {
+            let end = self.shards[shard].wal.end();
+            let beginning = StartPositions {
                 run_start: end,
-                added: end,
+                rule_added: end,
                 cursor: end,
-                ..Beginning::default()
+                ..StartPositions::default()
             };
-            self.tell(Input::Began(shard, rule.serial, beginning));
+            self.tell(AggregatorMessage::RuleReady(shard, rule.serial, beginning));
         }
     }
 
-    fn tell(&mut self, input: Input) {
-        for (index, reply) in self.aggregator.take(input, &mut self.files, self.now_ms) {
+    fn tell(&mut self, input: AggregatorMessage) {
+        for (index, reply) in self.aggregator.handle(input, &mut self.files, self.now_ms) {
             let shard = &mut self.shards[index];
             for record in reply.results.into_iter().filter(|_| !self.is_dying) {
                 self.results.push(record.clone());
-                shard.log.append(record.into(), self.now_ms);
+                shard.wal.append(record.into(), self.now_ms);
             }
-            shard.intake.attach(reply.parcels);
+            shard.intake.attach(reply.snapshots);
             shard.read = reply.read.or(shard.read);
         }
     }
@@ -309,47 +320,48 @@ impl Process {
         &mut self.shards[index]
     }
 
-    fn log(&mut self, record: Scrape) {
+    fn append(&mut self, record: Scrape) {
         self.now_ms = self.now_ms.max(record.timestamp_ms);
-        let (job, now_ms) = (self.job, self.now_ms);
-        let Shard { intake, log, .. } = self.shard(record.target.key);
-        let record = intake.decide(record, || job, log, now_ms);
-        log.append(record.into(), now_ms);
+        let job = self.job;
+        let now_ms = self.now_ms;
+        let Shard { intake, wal, .. } = self.shard(record.target.key);
+        let record = intake.decide(record, || job, wal, now_ms);
+        wal.append(record.into(), now_ms);
     }
 
-    /// Logs a scrape, with staleness markers for the series that it no longer has.
+    /// Appends a scrape, with staleness markers for the series that it no longer has.
     fn scrape(&mut self, target: u64, second: i64, samples: &[(&str, f64)]) {
-        let now = Vec::from_iter(samples.iter().map(|own| own.0.replace(" job=j", "")));
+        let now = Vec::from_iter(samples.iter().map(|sample| sample.0.replace(" job=j", "")));
         let before = self.exposed.insert(target, now.clone()).unwrap_or_default();
         let gone = Vec::from_iter(
             before
                 .iter()
-                .filter(|own| !now.contains(own))
-                .map(|own| &**own),
+                .filter(|series| !now.contains(series))
+                .map(|series| &**series),
         );
-        self.log(Scrape {
+        self.append(Scrape {
             stale: Box::from_iter((!gone.is_empty()).then(|| run(&gone))),
             ..scrape(target, second, samples)
         });
     }
 
-    /// Notes that a target has come into being.
+    /// Assigns a target that has just been discovered.
     fn discover(&mut self, target: u64) {
         let now_ms = self.now_ms;
-        let Shard { intake, log, .. } = self.shard(target);
-        intake.assign((target, now_ms, true), log, now_ms);
+        let Shard { intake, wal, .. } = self.shard(target);
+        intake.assign((target, now_ms, true), wal, now_ms);
     }
 
-    /// Lets the aggregator read all logs, and close the intervals that end by this second.
+    /// Lets the aggregator read all WALs, and close the intervals that end by this second.
     fn run_until(&mut self, second: i64) {
-        self.read_logs(second, false);
+        self.read_wals(second, false);
     }
 
     fn stop(&mut self, second: i64) {
-        self.read_logs(second, true);
+        self.read_wals(second, true);
     }
 
-    fn read_logs(&mut self, second: i64, is_last: bool) {
+    fn read_wals(&mut self, second: i64, is_last: bool) {
         self.now_ms = ms(second);
         for index in (0..self.shards.len()).cycle().take(2 * self.shards.len()) {
             let shard = &mut self.shards[index];
@@ -365,9 +377,9 @@ impl Process {
                     is_last,
                     ..End::default()
                 }),
-                ..shard.batch(read.from.unwrap_or(shard.log.end()))
+                ..shard.batch(read.from.unwrap_or(shard.wal.end()))
             };
-            self.tell(Input::Batch(batch));
+            self.tell(AggregatorMessage::Batch(batch));
             if !self.takeovers.had_peers {
                 self.ask([]);
             }
@@ -375,9 +387,11 @@ impl Process {
     }
 
     fn ask<const N: usize>(&mut self, peers: [&mut Self; N]) {
-        if let Some(question) = self.aggregator.question() {
-            let answers = peers.map(|own| own.aggregator.answer(&question, &|_| true, self.now_ms));
-            self.aggregator.hear(&question, &answers, &[], self.now_ms);
+        if let Some(inquiry) = self.aggregator.inquiry() {
+            let responses =
+                peers.map(|process| process.aggregator.respond(&inquiry, &|_| true, self.now_ms));
+            self.aggregator
+                .receive_responses(&inquiry, &responses, &[], self.now_ms);
         }
     }
 
@@ -394,7 +408,10 @@ impl Process {
         let mut words = Vec::new();
         for record in &self.results {
             let second = (record.timestamp_ms - START_MS) as f64 / 1e3;
-            for (_, value) in samples(record).iter().filter(|own| own.0.ends_with(end)) {
+            for (_, value) in samples(record)
+                .iter()
+                .filter(|sample| sample.0.ends_with(end))
+            {
                 words.push(match value.to_bits() {
                     STALE_NAN_BITS => format!("{second}:end"),
                     // The order of the samples decides the last digits.

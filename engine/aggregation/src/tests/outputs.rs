@@ -53,7 +53,7 @@ fn each_output_is_the_same_on_any_number_of_shards() {
 }
 
 #[test]
-fn a_scrape_counts_in_the_interval_of_its_timestamp_wherever_it_is_in_the_log() {
+fn a_scrape_counts_in_the_interval_of_its_timestamp_wherever_it_is_in_the_wal() {
     let mut process = Process::new("match: x, by: [job], outputs: [sum_samples]", 1, None);
     process.scrape(1, 12, &[("x", 1.0)]);
     process.scrape(2, 10, &[("x", 10.0)]);
@@ -75,7 +75,7 @@ fn a_sum_holds_an_input_until_it_ends_and_then_ends_itself() {
     let sum = process.series("x:10s_without_instance_sum job=j");
     assert_eq!(sum, "10:11 20:11 30:1 40:end");
     assert_eq!(process.series("_max job=j"), "10:10 20:end");
-    assert_eq!(process.rules.settings().rules[0].figures().series, 0);
+    assert_eq!(process.rules.settings().rules[0].stats().series, 0);
 }
 
 #[test]
@@ -110,9 +110,9 @@ fn a_repeated_timestamp_keeps_its_value_and_rates_use_own_timestamps() {
     let rule = "match: x, by: [job], outputs: [rate_sum, count_samples, sum]";
     let mut process = Process::new(rule, 1, None);
     for (second, own, value) in [(3, Some(1), 0.0), (6, Some(5), 8.0), (9, None, 99.0)] {
-        process.log(stamped(scrape(1, second, &[("x", value)]), &[own]));
+        process.append(stamped(scrape(1, second, &[("x", value)]), &[own]));
     }
-    process.log(stamped(scrape(1, 15, &[("x", 8.0)]), &[None]));
+    process.append(stamped(scrape(1, 15, &[("x", 8.0)]), &[None]));
     process.run_until(20);
     assert_eq!(process.series("rate_sum job=j"), "10:2 20:2");
     assert_eq!(process.series("samples job=j"), "10:3 20:1");
@@ -147,7 +147,7 @@ fn a_group_lies_within_one_tenant_and_node_label_needs_no_cluster() {
         (tenant.to_string(), samples(record))
     };
     let name = "x:10s_by_job_sum agent=host job=j";
-    let expected = [1.0, 2.0].map(|own| (own.to_string(), vec![(name.to_owned(), own)]));
+    let expected = [1.0, 2.0].map(|value| (value.to_string(), vec![(name.to_owned(), value)]));
     let found = BTreeMap::from_iter(process.results.iter().map(of_tenant));
     assert_eq!(found, expected.into());
 }
@@ -165,10 +165,13 @@ fn native_histograms_are_merged() {
         let mut record = scrape(target, second, &[("h", 0.0)]);
         let bytes = histogram(schema, buckets).encode();
         record.sides.get_or_insert_default().histograms = vec![SideBytes { index: 0, bytes }];
-        process.log(record);
+        process.append(record);
     }
     process.run_until(10);
-    let sides = process.results.iter().filter_map(|own| own.sides.as_ref());
+    let sides = process
+        .results
+        .iter()
+        .filter_map(|scrape| scrape.sides.as_ref());
     let found = sides.flat_map(|sides| &sides.histograms);
     let found = Vec::from_iter(found.map(|side| Histogram::decode(&side.bytes).unwrap()));
     let expected = [&[][..], &[(1, 4.0), (3, 1.0)], &[(1, 3.0), (3, 1.0)]];
@@ -183,9 +186,9 @@ fn ended_series_leave_no_state_behind() {
         let name = format!("x n={round:03}");
         process.scrape(1, round * 10, &[(&name, 1.0)]);
         process.run_until(round * 10);
-        // The log no longer keeps the series alive.
-        let log = &mut process.shard(1).log;
-        *log = ShardLog::new(LogOptions::default(), round as u64 + 1);
+        // The WAL no longer keeps the series alive.
+        let wal = &mut process.shard(1).wal;
+        *wal = ShardLog::new(LogOptions::default(), round as u64 + 1);
         sizes.push(process.checkpoint().len());
     }
     assert!(sizes[399] < sizes[249] * 21 / 20, "{sizes:?}");
@@ -208,10 +211,14 @@ fn results_and_their_markers_declare_a_type_once_the_endpoint_takes_otlp() {
             process.scrape(1, second - 5, samples);
             process.run_until(second);
             let records = std::mem::take(&mut process.results);
-            let runs = (records.iter()).flat_map(|own| own.layout.runs.iter().chain(&own.stale));
+            let runs = records
+                .iter()
+                .flat_map(|scrape| scrape.layout.runs.iter().chain(&scrape.stale));
             let mut all = Vec::from_iter(runs.map(|run| {
                 let own = run.block.families.iter();
-                String::from_iter(own.map(|own| format!("{} {}", own.name, own.kind.name())))
+                String::from_iter(
+                    own.map(|family| format!("{} {}", family.name, family.kind.name())),
+                )
             }));
             all.dedup();
             all
@@ -219,7 +226,9 @@ fn results_and_their_markers_declare_a_type_once_the_endpoint_takes_otlp() {
         assert_eq!(declared(&mut process, 10, &[("x", 1.0)]), [""]);
         let otlp = endpoints(&format!("protocol: otlp/http, {keys}"));
         assert!(process.rules.apply(&otlp, JOBS, process.now_ms));
-        process.tell(Input::Settings(process.rules.settings().clone()));
+        process.tell(AggregatorMessage::Settings(
+            process.rules.settings().clone(),
+        ));
         assert_eq!(declared(&mut process, 20, &[("x", 1.0)]), [expected]);
         assert_eq!(declared(&mut process, 60, &[("y", 1.0)]), [expected]);
     }

@@ -21,7 +21,7 @@ fn inputs_and_other_series_are_sent_as_the_keys_say() {
     let filter = |keys: &str| {
         let rule = "{match: '{__name__=~\"b|d\", instance=\"1\"}', interval: 1m, outputs: [sum]}";
         let endpoints = endpoints(&format!("aggregation: {{rules: [{rule}], {keys}}}"));
-        RawFilter::new(endpoints[0].shaping().unwrap().clone())
+        RawFilter::new(endpoints[0].shaping.as_ref().unwrap().clone())
     };
     for (keys, expected) in [
         ("", "a:1 c:3 u:1 e:NaN"),
@@ -36,7 +36,7 @@ fn inputs_and_other_series_are_sent_as_the_keys_say() {
     let left = sides
         .timestamps
         .iter()
-        .map(|own| (own.index, own.timestamp_ms));
+        .map(|timestamp| (timestamp.index, timestamp.timestamp_ms));
     assert_eq!(Vec::from_iter(left), [(1, 2)]);
     let target = scrape(2, 0, &[]).target;
     let other = Scrape {
@@ -46,7 +46,7 @@ fn inputs_and_other_series_are_sent_as_the_keys_say() {
     assert_eq!(names(filter.apply(&Arc::new(other))).len(), 27);
 }
 
-/// What a reader that has no settings sends of the first shard's log.
+/// What a reader that has no settings sends of the first shard's WAL.
 fn sent(process: &Process) -> String {
     let records = process.shards[0].batch(Position::default()).records;
     let sent = records.iter().filter_map(|entry| {
@@ -59,13 +59,15 @@ fn sent(process: &Process) -> String {
 #[test]
 fn downsampling_keeps_a_sample_of_each_series_in_each_interval() {
     let mut process = Process::with("downsampling_interval: 1m", 1, None);
-    let (old, new, up) = (run(&["x", "y"]), run(&["z"]), run(&["up"]));
-    let mut log = |second: i64, runs: &[&Run], own: &[Option<i64>]| {
+    let old = run(&["x", "y"]);
+    let new = run(&["z"]);
+    let up = run(&["up"]);
+    let mut log = |second: i64, runs: &[&Run], stamps: &[Option<i64>]| {
         let mut record = scrape(1, second, &[]);
         record.layout = Layout::new(runs.iter().copied().chain([&up]).cloned().collect());
         record.values = vec![second as f64; record.layout.len as usize - 1];
         record.values.push(f64::from(u8::from(!runs.is_empty())));
-        process.log(stamped(record, own));
+        process.append(stamped(record, stamps));
     };
     // `x` has timestamps of its own, and is new only in the second scrape.
     log(0, &[&old], &[None]);
@@ -82,7 +84,7 @@ fn downsampling_keeps_a_sample_of_each_series_in_each_interval() {
 #[test]
 fn records_without_a_decision_are_thinned_to_one_per_interval_and_all_markers() {
     let endpoints = endpoints("downsampling_interval: 1m");
-    let mut filter = RawFilter::new(endpoints[0].shaping().unwrap().clone());
+    let mut filter = RawFilter::new(endpoints[0].shaping.as_ref().unwrap().clone());
     let layout = scrape(1, 0, &[("x", 0.0)]).layout;
     let at = |second: i64| {
         let mut record = scrape(1, second, &[("x", second as f64)]);
@@ -104,7 +106,10 @@ fn records_without_a_decision_are_thinned_to_one_per_interval_and_all_markers() 
     assert_eq!(sent(40), format!("x:40 u:1, {later}"));
     // Records that were held back are read a second time, and none of them is left out.
     let again = sent(55);
-    assert!(later.split(", ").all(|own| again.contains(own)), "{again}");
+    assert!(
+        later.split(", ").all(|sample| again.contains(sample)),
+        "{again}"
+    );
 }
 
 #[test]
@@ -129,14 +134,17 @@ fn a_record_states_the_settings_under_which_it_was_logged() {
             ..scrape(1, 1, &[("a", 1.0), ("b", 2.0)])
         };
         for timestamp_ms in [ms(1), ms(2)] {
-            process.log(Scrape {
+            process.append(Scrape {
                 timestamp_ms,
                 ..first.clone()
             });
         }
         assert_eq!(sent(&process), expected, "{keys}");
         let records = process.shards[0].batch(Position::default()).records;
-        for entry in records.iter().filter(|own| !crate::is_own(&own.scrape)) {
+        for entry in records
+            .iter()
+            .filter(|entry| !crate::is_result_or_note(&entry.scrape))
+        {
             let route = &entry.scrape.route;
             assert_eq!(route.identities().count(), 2);
             assert_eq!(Coverage::in_route(route, &["other".into()]), None);

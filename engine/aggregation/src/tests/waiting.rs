@@ -10,10 +10,11 @@ fn after_a_stop() -> [Process; 2] {
     for own in &mut nodes {
         own.run_until(10);
         own.stop(11);
-        (own.takeovers.had_peers, own.takeovers.founded_ms) = (true, ms(22));
+        own.takeovers.had_peers = true;
+        own.takeovers.bootstrapped_ms = ms(22);
     }
     let b = &mut nodes[1];
-    b.takeovers.absent = vec![("a".to_owned(), ms(11))];
+    b.takeovers.absent_nodes = vec![("a".to_owned(), ms(11))];
     b.restart(22, 1);
     for second in [23, 28, 33] {
         b.scrape(1, second, &[("x", 100.0 + second as f64)]);
@@ -29,10 +30,11 @@ fn results_wait_for_the_node_that_has_the_inputs() {
     let [mut a, mut b] = after_a_stop();
     a.restart(34, 1);
     a.run_until(34);
-    b.takeovers.absent.clear();
-    b.tell(Input::Takeovers(b.takeovers.clone()));
-    // The first answer is lost.
-    (a.aggregator).answer(&b.aggregator.question().unwrap(), &|_| true, ms(34));
+    b.takeovers.absent_nodes.clear();
+    b.tell(AggregatorMessage::Takeovers(b.takeovers.clone()));
+    // The first response is lost.
+    a.aggregator
+        .respond(&b.aggregator.inquiry().unwrap(), &|_| true, ms(34));
     b.ask([&mut a]);
     a.run_until(40);
     b.run_until(40);
@@ -53,8 +55,11 @@ fn a_counter_that_appears_while_all_restart_is_new_unless_its_own_settings_have_
         for (own, hash) in [(&mut a, 2), (&mut b, 3)] {
             own.run_until(10);
             own.stop(11);
-            (own.takeovers.had_peers, own.takeovers.founded_ms) = (true, ms(22));
-            (own.jobs.all, own.jobs.clustered, own.job.settings) = (hash, hash, settings);
+            own.takeovers.had_peers = true;
+            own.takeovers.bootstrapped_ms = ms(22);
+            own.jobs.all = hash;
+            own.jobs.clustered = hash;
+            own.job.settings = settings;
             own.restart(22, 1);
             own.run_until(22);
         }
@@ -78,19 +83,20 @@ fn results_go_on_without_a_node_that_stays_away() {
 }
 
 #[test]
-fn damaged_questions_and_answers_stop_no_results() {
+fn damaged_requests_and_answers_stop_no_results() {
     for (at, bits) in (0..160).flat_map(|at| [(at, 0x01), (at, 0xc0)]) {
         let damaged = |mut bytes: Vec<u8>| {
-            bytes.get_mut(at).into_iter().for_each(|it| *it ^= bits);
+            bytes.get_mut(at).into_iter().for_each(|byte| *byte ^= bits);
             bytes
         };
         let [mut a, mut b] = after_a_stop();
         a.restart(34, 1);
-        let question = b.aggregator.question().unwrap();
-        let answer = damaged(a.aggregator.answer(&question, &|_| true, ms(34)));
+        let inquiry = b.aggregator.inquiry().unwrap();
+        let response = damaged(a.aggregator.respond(&inquiry, &|_| true, ms(34)));
         a.aggregator
-            .answer(&damaged(question.clone()), &|_| true, ms(34));
-        b.aggregator.hear(&question, &[answer], &[], ms(34));
+            .respond(&damaged(inquiry.clone()), &|_| true, ms(34));
+        b.aggregator
+            .receive_responses(&inquiry, &[response], &[], ms(34));
         b.scrape(2, 35, &[("x", 1.0)]);
         b.run_until(35);
         b.run_until(70);
@@ -104,16 +110,15 @@ fn damaged_questions_and_answers_stop_no_results() {
 /// A node of a cluster that has been running for long.
 fn settled() -> Process {
     let mut own = Process::new("match: x, by: [job], outputs: [increase]", 1, Some("a"));
-    (own.takeovers.had_peers, own.takeovers.founded_ms) = (true, ms(-900));
-    own.tell(Input::Takeovers(own.takeovers.clone()));
+    own.takeovers.had_peers = true;
+    own.takeovers.bootstrapped_ms = ms(-900);
+    own.tell(AggregatorMessage::Takeovers(own.takeovers.clone()));
     own.run_until(20);
     own
 }
 
 fn asked_keys(own: &Process) -> Vec<u64> {
-    Vec::from_iter(keys_in_question(
-        &own.aggregator.question().unwrap_or_default(),
-    ))
+    Vec::from_iter(inquired_keys(&own.aggregator.inquiry().unwrap_or_default()))
 }
 
 #[test]
@@ -122,22 +127,23 @@ fn a_node_that_does_not_answer_is_asked_again_for_a_while() {
     own.scrape(1, 21, &[("x", 1.0)]);
     for second in 21..51 {
         own.run_until(second);
-        let question = own.aggregator.question().expect("it still waits");
+        let inquiry = own.aggregator.inquiry().expect("it still waits");
         own.aggregator
-            .hear(&question, &[], &["b".to_owned()], ms(second));
+            .receive_responses(&inquiry, &[], &["b".to_owned()], ms(second));
     }
     own.run_until(51);
-    assert!(!own.aggregator.has_question());
+    assert!(!own.aggregator.has_inquiry());
 }
 
 #[test]
 fn an_older_release_may_have_had_the_series_that_show_later() {
-    for (answers, results) in [(vec![], "30:101"), (vec![vec![]], "30:1")] {
+    for (responses, results) in [(vec![], "30:101"), (vec![vec![]], "30:1")] {
         let mut own = settled();
         own.scrape(1, 21, &[("x", 1.0)]);
         own.run_until(21);
-        let question = own.aggregator.question().unwrap();
-        own.aggregator.hear(&question, &answers, &[], ms(21));
+        let inquiry = own.aggregator.inquiry().unwrap();
+        own.aggregator
+            .receive_responses(&inquiry, &responses, &[], ms(21));
         own.scrape(1, 26, &[("x", 2.0), ("x a=b", 100.0)]);
         own.run_until(30);
         assert_eq!(own.series("node=a"), results);
@@ -149,14 +155,14 @@ fn a_target_is_new_if_the_only_silent_node_has_said_that_it_stops() {
     for (silent, results) in [("stopped", "30:101"), ("other", "30:1")] {
         let mut own = settled();
         own.takeovers.stopped = vec!["stopped".to_owned()];
-        own.tell(Input::Takeovers(own.takeovers.clone()));
+        own.tell(AggregatorMessage::Takeovers(own.takeovers.clone()));
         own.scrape(1, 21, &[("x", 1.0)]);
         own.scrape(1, 26, &[("x", 2.0), ("x a=b", 100.0)]);
         own.run_until(26);
-        let question = own.aggregator.question().unwrap();
-        let answer = settled().aggregator.answer(&question, &|_| true, ms(26));
+        let inquiry = own.aggregator.inquiry().unwrap();
+        let response = settled().aggregator.respond(&inquiry, &|_| true, ms(26));
         own.aggregator
-            .hear(&question, &[answer], &[silent.to_owned()], ms(26));
+            .receive_responses(&inquiry, &[response], &[silent.to_owned()], ms(26));
         own.stop(30);
         assert!(own.series("node=a").starts_with(&format!("{results} ")));
     }
@@ -165,18 +171,20 @@ fn a_target_is_new_if_the_only_silent_node_has_said_that_it_stops() {
 #[test]
 fn a_target_that_no_peer_finds_waits_only_while_their_clustered_jobs_differ() {
     for (clustered, waits) in [(JOBS.clustered, false), (2, true)] {
-        let (mut own, mut peer) = (settled(), settled());
+        let mut own = settled();
+        let mut peer = settled();
         peer.rules
             .apply(&peer.endpoints, JobHashes { all: 2, clustered }, ms(20));
-        peer.tell(Input::Settings(peer.rules.settings().clone()));
+        peer.tell(AggregatorMessage::Settings(peer.rules.settings().clone()));
         own.scrape(1, 21, &[("x", 1.0)]);
         own.run_until(21);
-        let question = own.aggregator.question().unwrap();
+        let inquiry = own.aggregator.inquiry().unwrap();
         for at_ms in [ms(21), ms(25)] {
-            let answer = peer.aggregator.answer(&question, &|_| false, at_ms);
-            own.aggregator.hear(&question, &[answer], &[], at_ms);
+            let response = peer.aggregator.respond(&inquiry, &|_| false, at_ms);
+            own.aggregator
+                .receive_responses(&inquiry, &[response], &[], at_ms);
         }
-        assert_eq!(own.aggregator.has_question(), waits);
+        assert_eq!(own.aggregator.has_inquiry(), waits);
     }
 }
 
@@ -212,7 +220,7 @@ fn an_added_rule_makes_no_other_ask_for_its_targets() {
     own.rules.apply(&endpoints(&keys), JOBS, ms(22));
     let settings = own.rules.settings().clone();
     own.shards[0].intake.configure(&settings);
-    own.tell(Input::Settings(settings));
+    own.tell(AggregatorMessage::Settings(settings));
     own.scrape(1, 26, &[("y", 1.0)]);
     own.scrape(2, 26, &[("y", 1.0)]);
     own.run_until(26);
@@ -229,7 +237,8 @@ fn both_back(is_local: bool) -> [Process; 2] {
         }
         own.run_until(10);
         own.stop(11);
-        (own.takeovers.had_peers, own.takeovers.founded_ms) = (true, ms(22));
+        own.takeovers.had_peers = true;
+        own.takeovers.bootstrapped_ms = ms(22);
         own.restart(22, 1);
         own.run_until(22);
         own
@@ -258,6 +267,6 @@ fn a_local_target_is_neither_asked_about_nor_given_up() {
     b.run_until(23);
     b.ask([&mut a]);
     a.run_until(30);
-    assert!(!a.aggregator.has_question());
+    assert!(!a.aggregator.has_inquiry());
     assert_eq!(a.series("node=a"), "10:8 19.998:8 20:8 30:8");
 }

@@ -2,7 +2,7 @@
 //! it).
 
 use crate::envelope::{bad_data, failure, success};
-use crate::{Context, Query, ask};
+use crate::{Context, ControlRequest, ask};
 use axum::Router;
 use axum::extract::{RawQuery, State};
 use axum::http::{StatusCode, header};
@@ -30,7 +30,7 @@ async fn set_drained(context: &Context, is_drained: bool) -> Result<Response, Re
         let text = "draining over HTTP is off: start the node with --web.enable-lifecycle";
         return Err(failure(StatusCode::FORBIDDEN, "forbidden", text));
     }
-    match ask(context, |answer| Query::Drain { is_drained, answer }).await? {
+    match ask(context, |reply| ControlRequest::Drain { is_drained, reply }).await? {
         Ok(()) => Ok(success(&serde_json::json!({ "drained": is_drained }))),
         Err(text) => Err(failure(StatusCode::CONFLICT, "unavailable", &text)),
     }
@@ -64,7 +64,7 @@ async fn forget_named(
     query: Option<String>,
     form: String,
 ) -> Result<Vec<String>, Response> {
-    if !context.forgets_nodes {
+    if !context.options.forgets_nodes {
         let text = "forgetting nodes over HTTP is off: start the node with --web.enable-forget or \
                     --web.enable-lifecycle";
         return Err(failure(StatusCode::FORBIDDEN, "forbidden", text));
@@ -76,7 +76,7 @@ async fn forget_named(
         return Err(bad_data(&format!("missing parameter: {field}=NAME")));
     }
     for (done, node) in nodes.iter().cloned().enumerate() {
-        if let Err(mut text) = ask(context, |answer| Query::Forget { node, answer }).await? {
+        if let Err(mut text) = ask(context, |reply| ControlRequest::Forget { node, reply }).await? {
             if done > 0 {
                 text += &format!(" (forgotten so far: {})", nodes[..done].join(", "));
             }

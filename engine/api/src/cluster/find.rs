@@ -26,7 +26,7 @@ impl TargetQuery {
     pub(crate) fn parse(text: &str) -> Result<Self, String> {
         let text = text.trim();
         if text.is_empty() {
-            return Err(format!("the target is empty; expected {FORM}"));
+            return Err(format!("the target is empty; expected {EXPECTED_FORMS}"));
         }
         let digits = text.strip_prefix("0x").unwrap_or(text);
         if digits.len() == 16
@@ -52,13 +52,15 @@ impl TargetQuery {
                 .into_iter()
                 .map(|(name, operator, value)| match operator {
                     "=" => Ok((name, value)),
-                    _ => Err(format!("{operator} is not supported; expected {FORM}")),
+                    _ => Err(format!(
+                        "{operator} is not supported; expected {EXPECTED_FORMS}"
+                    )),
                 });
         labels.collect::<Result<_, _>>().map(Self::Labels)
     }
 
     /// Whether `target` matches the query.
-    pub(crate) fn fits(&self, target: &CompactTarget) -> bool {
+    pub(crate) fn matches_target(&self, target: &CompactTarget) -> bool {
         match self {
             Self::Text(text) => target.has_url(text) || target.labels.get("instance") == text,
             Self::Key(key) => target.key.0 == *key,
@@ -70,14 +72,15 @@ impl TargetQuery {
 
     /// Whether the query matches a target's labels before relabelling. `__address__` stands in for
     /// the URL and the `instance` label, which are not set yet.
-    pub(crate) fn fits_discovered(&self, labels: &dyn Fn() -> Labels) -> bool {
+    pub(crate) fn matches_discovered(&self, labels: &dyn Fn() -> Labels) -> bool {
         let has = |labels: &Labels, name: &str, value: &str| {
             labels.get(name) == value || name == "instance" && labels.get("__address__") == value
         };
         match self {
             Self::Key(_) => false,
             Self::Text(text) => {
-                let (labels, authority) = (labels(), text.split('/').nth(2).unwrap_or(text));
+                let labels = labels();
+                let authority = text.split('/').nth(2).unwrap_or(text);
                 has(&labels, "instance", text) || has(&labels, "__address__", authority)
             }
             Self::Labels(wanted) => {
@@ -95,7 +98,7 @@ pub(crate) fn labels_contain(labels: &Labels, text: &str) -> bool {
 
 fn contains(value: &str, text: &str) -> bool {
     let may_be_upper = |byte: u8| byte.is_ascii_uppercase() | !byte.is_ascii();
-    // Unlike `any`, this looks at many bytes at once.
+    // Unlike `any`, this does not stop early, so the compiler can check many bytes at once.
     match value
         .bytes()
         .fold(false, |found, byte| found | may_be_upper(byte))
@@ -110,12 +113,13 @@ pub(crate) fn target_contains(target: &CompactTarget, text: &str) -> bool {
     contains(&target.scrape_url(), text) || labels_contain(&target.labels, text)
 }
 
-/// Limits on a selector: its text, its matchers, and the compiled size of each and of all.
+/// Limits on a selector: the length of its text, the number of its matchers, and the compiled size
+/// of each regular expression and of all together.
 const SELECTOR_BYTES_MAX: usize = 64 << 10;
 const MATCHERS_MAX: usize = 32;
 const REGEX_BYTES_MAX: usize = 1 << 20;
 const REGEX_TOTAL_BYTES_MAX: usize = 16 << 20;
-/// The most labels by which a target is named.
+/// The maximum number of label pairs in a [`TargetQuery`].
 const TARGET_LABELS_MAX: usize = 256;
 
 /// A PromQL label selector such as `{job=~"a.*", env!="test"}`, stored as `keep` and `drop`
@@ -124,7 +128,8 @@ const TARGET_LABELS_MAX: usize = 256;
 pub(crate) struct Selector(Rules);
 
 impl Selector {
-    /// Call this and [`Selector::matches`] only in the pool of searches.
+    /// Parses a selector. Call this and [`Selector::matches`] only in the `SEARCH_POOL`,
+    /// because a caller's regular expressions can be slow.
     pub(crate) fn parse(text: &str) -> Result<Self, String> {
         if text.len() > SELECTOR_BYTES_MAX {
             return Err(format!(
@@ -162,8 +167,8 @@ impl Selector {
         rules.map(Self).map_err(|error| error.cause)
     }
 
-    /// Each matcher by itself, with the name of its label.
-    pub(crate) fn each(&self) -> Vec<(String, Self)> {
+    /// Splits the selector into one selector per matcher, each with the name of its label.
+    pub(crate) fn split_matchers(&self) -> Vec<(String, Self)> {
         let names = self
             .0
             .configs()
@@ -176,7 +181,7 @@ impl Selector {
     }
 }
 
-const FORM: &str = "a scrape URL, the value of an instance label, a key of 16 hexadecimal digits, \
+const EXPECTED_FORMS: &str = "a scrape URL, the value of an instance label, a key of 16 hexadecimal digits, \
                     or labels such as job=node,instance=10.0.0.1:9100";
 
 /// Parses comma-separated matchers into label name, operator and value.
@@ -191,7 +196,7 @@ fn matchers(text: &str, count_max: usize) -> Result<Vec<(String, &'static str, S
         let (operator, after) = ["=~", "!~", "!=", "="]
             .into_iter()
             .find_map(|operator| Some((operator, after.strip_prefix(operator)?)))
-            .ok_or_else(|| format!("{rest:?} is not a label; expected {FORM}"))?;
+            .ok_or_else(|| format!("{rest:?} is not a label; expected {EXPECTED_FORMS}"))?;
         let after = after.trim_start();
         let (value, after) = match after.strip_prefix('"') {
             Some(quoted) => unquote(quoted)
@@ -298,7 +303,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn any_text_has_an_answer(text in ".{0,40}") {
+        fn any_text_has_a_response(text in ".{0,40}") {
             let _ = TargetQuery::parse(&text);
         }
 

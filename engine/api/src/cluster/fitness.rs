@@ -1,25 +1,25 @@
 //! `/api/v1/cluster/fitness`: each node's problems, lag, backlog and failing targets.
 
 use super::peers::Peers;
-use super::turns::ask_in_turn;
+use super::stream_limit::ask_with_permit;
 use super::view::{ClusterView, MemberState};
-use crate::{Context, MoreQuery, ask_on};
+use crate::{Context, ControlRequest, ask};
 use axum::response::Response;
 use serde::{Deserialize, Serialize};
 use std::time::Duration;
 
 /// The request to which a node replies with a [`NodeFitness`] in JSON.
-pub const QUESTION: &[u8] = b"\"Fitness\"";
-const ANSWER_TIMEOUT: Duration = Duration::from_secs(2);
+pub const REQUEST: &[u8] = b"\"Fitness\"";
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(2);
 /// A member without targets that has been silent for this long has stopped, and is not asked.
-const HEARD_MS: i64 = 300_000;
+const SILENT_MS_MAX: i64 = 300_000;
 
 /// The health of each node of a cluster. Nodes of an older release are absent.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct FitnessView {
-    /// Sorted by name. A process without a cluster is listed only once it has problems, or has
-    /// lost or doubtful samples.
+    /// The nodes, sorted by name. A process without a cluster is listed only once it has problems,
+    /// has lost samples, or has samples whose delivery is uncertain.
     pub nodes: Vec<NodeFitness>,
     /// The names of the nodes that have not answered.
     #[doc(hidden)]
@@ -42,7 +42,8 @@ pub struct NodeFitness {
     pub warnings: Vec<String>,
     /// The samples that the node has counted as lost since its start.
     pub samples_lost: u64,
-    /// The samples of which it cannot tell whether they have arrived, since its start.
+    /// The number of samples since the node's start for which it cannot tell whether they reached
+    /// the receiver.
     pub samples_doubtful: u64,
     /// The age of the node's oldest unsent sample, including samples that it deliberately holds
     /// back.
@@ -52,7 +53,7 @@ pub struct NodeFitness {
     /// The number of the node's targets whose last scrape failed, counting only jobs with
     /// clustering.
     pub targets_down: u64,
-    /// The stopped nodes whose write-ahead logs this node is sending on their behalf.
+    /// The stopped nodes whose WALs this node is sending on their behalf.
     pub adopted_logs: Vec<String>,
     /// The `problems` and `warnings` with their causes. Older releases leave this out.
     pub causes: Vec<Problem>,
@@ -69,7 +70,8 @@ impl NodeFitness {
     }
 }
 
-/// What problems are grouped by, the most urgent first. `incidents` words each.
+/// The cause by which problems are grouped, the most urgent first. The module `incidents` has a
+/// title and advice for each.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 #[allow(missing_docs)]
@@ -101,13 +103,13 @@ pub enum Cause {
 pub struct Problem {
     /// Problems with the same cause and subject are one incident.
     pub cause: Cause,
-    /// The endpoint that it concerns, if any.
+    /// The name of the remote-write endpoint that the problem concerns; empty if there is none.
     pub subject: String,
-    /// Completes a sentence that begins with the node's name.
+    /// A description, worded to complete a sentence that begins with the node's name.
     pub text: String,
     /// A warning does not fail `cluster status --check`.
     pub is_warning: bool,
-    /// Set if the problem is that the node is behind.
+    /// The node's backlog, if the problem is that it lags in sending.
     pub backlog: Option<Backlog>,
 }
 
@@ -136,9 +138,9 @@ impl Problem {
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
 pub struct Backlog {
-    /// How many there are.
+    /// The number of unsent samples.
     pub samples: u64,
-    /// The age of the oldest.
+    /// The age of the oldest unsent sample.
     pub lag_ms: u64,
     /// The HTTP status of `error`, or 0.
     pub status: u16,
@@ -146,7 +148,7 @@ pub struct Backlog {
     pub error: String,
     /// While the backlog shrinks: the seconds until it is sent.
     pub gone_in_s: Option<u64>,
-    /// While it grows: the seconds until it reaches a limit, and the name of the limit.
+    /// While the backlog grows: the seconds until it reaches a limit, and the name of that limit.
     pub full: Option<(u64, String)>,
 }
 
@@ -157,10 +159,7 @@ pub(super) async fn list(
     peers: Option<&dyn Peers>,
 ) -> Result<FitnessView, Response> {
     let Some(peers) = peers else {
-        let mut nodes = Vec::new();
-        if let Some(queries) = &context.more_queries {
-            nodes.push(ask_on(queries, MoreQuery::Fitness).await?);
-        }
+        let mut nodes = Vec::from_iter(ask(context, ControlRequest::Fitness).await?);
         nodes.retain(|node| {
             !node.causes.is_empty() || node.samples_lost + node.samples_doubtful > 0
         });
@@ -172,18 +171,18 @@ pub(super) async fn list(
     // Also ask the nodes that seem to have left: an unhealthy node that has given up its targets
     // looks the same.
     let members = view.members.iter();
-    let is_heard = |at_ms: i64| view.now_ms - at_ms < HEARD_MS;
+    let is_heard = |at_ms: i64| view.now_ms - at_ms < SILENT_MS_MAX;
     let members = members.filter(|member| match member.state {
         MemberState::Dead => false,
         MemberState::Terminating => member.is_self || member.last_contact_ms.is_some_and(is_heard),
         _ => true,
     });
     let names = Vec::from_iter(members.map(|member| &member.name));
-    let ask = |name| ask_in_turn(move || peers.ask(name, QUESTION.to_vec()), ANSWER_TIMEOUT);
-    let answers = futures_util::future::join_all(names.iter().map(|name| ask(name))).await;
+    let ask = |name| ask_with_permit(move || peers.ask(name, REQUEST.to_vec()), RESPONSE_TIMEOUT);
+    let responses = futures_util::future::join_all(names.iter().map(|name| ask(name))).await;
     let mut all = FitnessView::default();
-    for (name, answer) in names.into_iter().zip(answers) {
-        match answer.map(|bytes| serde_json::from_slice::<NodeFitness>(&bytes)) {
+    for (name, response) in names.into_iter().zip(responses) {
+        match response.map(|bytes| serde_json::from_slice::<NodeFitness>(&bytes)) {
             Ok(node) => all
                 .nodes
                 .extend(node.ok().filter(|node| node.name == *name)),

@@ -32,21 +32,23 @@ pub struct Fleet {
 
 /// A target's present, previous and next owner.
 #[derive(Debug, Default)]
-pub(super) struct Tenure {
+pub(super) struct OwnerHistory {
     pub(super) owner: Option<String>,
     /// When `owner` took the target over; `None` if that was before the timeline starts.
     pub(super) since_ms: Option<i64>,
-    pub(super) before: Option<String>,
+    pub(super) previous: Option<String>,
     /// The next agreed change of owner.
     pub(super) next: Option<NextOwner>,
 }
 
-/// Who owns the targets of one job. It is faster than asking [`Fleet`] about each.
+/// Looks up the owners of one job's targets. This is faster than asking [`Fleet`] about each
+/// target.
 #[derive(Clone, Copy)]
 pub(super) enum JobOwners<'a> {
-    /// This node, which has this name, scrapes the job for itself.
+    /// The job is not clustered, so this node scrapes all its targets. Holds this node's name.
     Local(&'a str),
-    /// The ring is `None` if no member has the job.
+    /// The job's targets are spread over the cluster. The hash ring is `None` if no member has the
+    /// job.
     Shared(&'a View, Option<&'a JobRing>),
 }
 
@@ -58,8 +60,8 @@ impl<'a> JobOwners<'a> {
     /// The owner's index among the members; 0 if the job is local.
     pub(super) fn index_of(self, target: &CompactTarget) -> Option<u32> {
         match self {
-            Self::Local(_) => (target.spot.replica.index == 0).then_some(0),
-            Self::Shared(_, ring) => ring?.owner_of(&target.spot),
+            Self::Local(_) => (target.placement_key.replica.index == 0).then_some(0),
+            Self::Shared(_, ring) => ring?.owner_of(&target.placement_key),
         }
     }
 
@@ -70,12 +72,12 @@ impl<'a> JobOwners<'a> {
         }
     }
 
-    pub(super) fn of(self, target: &CompactTarget) -> Option<&'a str> {
+    pub(super) fn owner_of(self, target: &CompactTarget) -> Option<&'a str> {
         self.index_of(target).map(|index| self.name(index))
     }
 
-    /// For each pair of an owner here and one in `then`, how many of the targets have it.
-    pub(super) fn compare(
+    /// Counts the targets by the pair of their owner in `self` and their owner in `then`.
+    pub(super) fn count_owner_pairs(
         self,
         then: Self,
         targets: &TargetList,
@@ -122,7 +124,7 @@ impl Fleet {
     pub(crate) fn owner(&self, target: &CompactTarget) -> Option<&str> {
         match self.view() {
             Some(view) if !self.is_local(target) => owner_in(view, target),
-            _ => (target.spot.replica.index == 0).then_some(&*self.me),
+            _ => (target.placement_key.replica.index == 0).then_some(&*self.me),
         }
     }
 
@@ -130,7 +132,7 @@ impl Fleet {
     pub(super) fn is_refused(&self, target: &CompactTarget) -> bool {
         let view = self.view().filter(|_| !self.is_local(target));
         let ring = view.and_then(|view| view.job(target.job));
-        ring.is_some_and(|ring| ring.is_refused(&target.spot))
+        ring.is_some_and(|ring| ring.is_refused(&target.placement_key))
     }
 
     /// The target's next agreed owner, and from when on.
@@ -142,11 +144,11 @@ impl Fleet {
     }
 
     /// Returns the target's current, previous and next owner, with the times of the changes.
-    pub(super) fn tenure(&self, target: &CompactTarget) -> Tenure {
+    pub(super) fn owner_history(&self, target: &CompactTarget) -> OwnerHistory {
         let Some(timeline) = self.timeline.as_ref().filter(|_| !self.is_local(target)) else {
-            return Tenure {
+            return OwnerHistory {
                 owner: self.owner(target).map(String::from),
-                ..Tenure::default()
+                ..OwnerHistory::default()
             };
         };
         let views = timeline.views();
@@ -171,10 +173,10 @@ impl Fleet {
             owner: owner.map(String::from),
             from_ms,
         });
-        Tenure {
+        OwnerHistory {
             owner: owner.map(String::from),
             since_ms,
-            before: before.map(String::from),
+            previous: before.map(String::from),
             next,
         }
     }
@@ -182,12 +184,12 @@ impl Fleet {
 
 /// The target's owner in `view`.
 pub(super) fn owner_in<'a>(view: &'a View, target: &CompactTarget) -> Option<&'a str> {
-    view.owner_of(target.job, &target.spot)
+    view.owner_of(target.job, &target.placement_key)
 }
 
 /// A prefix for messages that names the replica; empty without replication.
 pub(super) fn replica_prefix(target: &CompactTarget) -> String {
-    let replica = target.spot.replica;
+    let replica = target.placement_key.replica;
     match replica.count {
         0 | 1 => String::new(),
         count => format!("replica {} (of {count}): ", replica.index),
@@ -199,13 +201,13 @@ pub(super) fn why_unowned(view: &View, target: &CompactTarget) -> String {
     let name = &target.scrape_config.job_name;
     match view.job(target.job) {
         None => format!("no active member has job {name}"),
-        Some(ring) if ring.is_spare(&target.spot) => format!(
+        Some(ring) if ring.is_spare(&target.placement_key) => format!(
             "{}every active member with job {name} and a non-zero weight already owns another \
              replica; one more member is needed",
             replica_prefix(target)
         ),
-        Some(ring) if ring.is_refused(&target.spot) => {
-            "no member has room for it: each would exceed its \
+        Some(ring) if ring.is_refused(&target.placement_key) => {
+            "no member has capacity for it: each would exceed its \
              --cluster.samples-per-second-max"
                 .to_owned()
         }

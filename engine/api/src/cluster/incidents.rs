@@ -9,13 +9,13 @@ use std::collections::BTreeMap;
 /// The most details of one incident, and the most nodes that one detail names.
 const SHOWN_MAX: usize = 6;
 
-/// Everything that one cause does to the cluster.
+/// All problems in the cluster that have the same cause.
 #[derive(Debug, PartialEq, Serialize)]
 #[serde(rename_all = "camelCase")]
 pub struct Incident {
     /// What is wrong.
     pub title: String,
-    /// What the nodes report, and how a backlog is going to end.
+    /// What the nodes report, and a forecast of when a backlog will be sent or reach its limit.
     pub details: Vec<String>,
     /// What to do.
     pub advice: &'static str,
@@ -27,7 +27,7 @@ pub struct Incident {
 
 /// The title, the advice and the runbook of a cause. A problem's subject completes the title.
 #[rustfmt::skip]
-fn wording(cause: Cause) -> [&'static str; 3] {
+fn cause_texts(cause: Cause) -> [&'static str; 3] {
     match cause {
         Cause::Endpoint => ["Samples are late for the endpoint",
             "Repair the receiver or the way to it. Samples wait in the WAL.", "samples-are-late"],
@@ -35,7 +35,7 @@ fn wording(cause: Cause) -> [&'static str; 3] {
             "Start it again with its disk, or repair the network.", "a-lost-node"],
         Cause::Disk => ["The WAL cannot be written",
             "Free or repair the disk. A restart loses what is only in memory.", "a-full-disk"],
-        Cause::HungDisk => ["A disk does not answer",
+        Cause::HungDisk => ["A disk does not respond",
             "Repair the volume. A restart loses what is only in memory.", "a-hung-disk"],
         Cause::Unscraped => ["Targets are not scraped",
             "Add nodes, or raise their limits.", "targets-are-not-scraped"],
@@ -88,9 +88,9 @@ impl FitnessView {
 
 /// The incidents of a cluster, the most urgent first.
 pub fn incidents(view: &ClusterView, nodes: &[NodeFitness]) -> Vec<Incident> {
-    let mut all = of_cluster(view);
+    let mut all = cluster_problems(view);
     for node in nodes {
-        let has_cause = |text: &String| node.causes.iter().any(|one| one.text == *text);
+        let has_cause = |text: &String| node.causes.iter().any(|problem| problem.text == *text);
         for (texts, is_warning) in [(&node.problems, false), (&node.warnings, true)] {
             for text in texts.iter().filter(|text| !has_cause(text)) {
                 let mut problem = Problem::new(Cause::Other, text);
@@ -98,27 +98,31 @@ pub fn incidents(view: &ClusterView, nodes: &[NodeFitness]) -> Vec<Incident> {
                 all.push((&node.name, problem));
             }
         }
-        all.extend(node.causes.iter().map(|one| (&*node.name, one.clone())));
+        all.extend(
+            node.causes
+                .iter()
+                .map(|problem| (&*node.name, problem.clone())),
+        );
     }
     let mut groups = BTreeMap::<_, Vec<_>>::new();
     for (node, problem) in &all {
         let key = (problem.cause, &*problem.subject);
         groups.entry(key).or_default().push((*node, problem));
     }
-    // Samples wait for a node because that is down or cannot send.
+    // When a node is down or cannot send, other nodes hold samples back as a consequence.
     let is_reason = |key: &(Cause, _)| matches!(key.0, Cause::Endpoint | Cause::NodeDown);
     if let Some(reason) = groups.keys().copied().find(is_reason) {
         let held = groups.remove(&(Cause::Held, "")).unwrap_or_default();
         groups.entry(reason).or_default().extend(held);
     }
     let incident = |((cause, subject), problems): (_, Vec<(_, &Problem)>)| {
-        let [title, advice, runbook] = wording(cause);
+        let [title, advice, runbook] = cause_texts(cause);
         let mut incident = Incident {
             title: format!("{title} {subject}").trim_end().to_owned(),
             details: details(&problems),
             advice,
             runbook,
-            is_warning: problems.iter().all(|(_, one)| one.is_warning),
+            is_warning: problems.iter().all(|(_, problem)| problem.is_warning),
         };
         add_backlog(&mut incident, &problems);
         incident
@@ -126,8 +130,9 @@ pub fn incidents(view: &ClusterView, nodes: &[NodeFitness]) -> Vec<Incident> {
     groups.into_iter().map(incident).collect()
 }
 
-/// The problems that the view shows, each with the words that begin its sentence.
-fn of_cluster(view: &ClusterView) -> Vec<(&str, Problem)> {
+/// The problems that can be read from the cluster status itself, each with the subject of its
+/// sentence, such as a node's name.
+fn cluster_problems(view: &ClusterView) -> Vec<(&str, Problem)> {
     let mut all = Vec::new();
     let mut add = |who, cause, text: &str| all.push((who, Problem::new(cause, text)));
     if view.is_isolated {
@@ -141,7 +146,7 @@ fn of_cluster(view: &ClusterView) -> Vec<(&str, Problem)> {
     }
     for member in &view.members {
         let text = match member.state {
-            MemberState::Suspect => "does not answer",
+            MemberState::Suspect => "does not respond",
             MemberState::Dead => "is dead: other nodes took its targets",
             _ => continue,
         };
@@ -161,7 +166,8 @@ fn of_cluster(view: &ClusterView) -> Vec<(&str, Problem)> {
     }
     for job in &view.drift {
         let others = job.versions.iter().filter(|version| !version.is_in_force);
-        let text = match &*Vec::from_iter(others.map(|one| one.nodes.join(", "))).join(", ") {
+        let text = match &*Vec::from_iter(others.map(|version| version.nodes.join(", "))).join(", ")
+        {
             "" => "between nodes: each scrapes its share with its own settings".to_owned(),
             nodes => format!("or is missing on {nodes}: those nodes do not scrape it"),
         };
@@ -173,8 +179,11 @@ fn of_cluster(view: &ClusterView) -> Vec<(&str, Problem)> {
 /// One line for each different problem, with all nodes that have it.
 fn details(problems: &[(&str, &Problem)]) -> Vec<String> {
     let mut by_text = BTreeMap::<_, Vec<_>>::new();
-    for (node, one) in problems.iter().filter(|(_, one)| one.backlog.is_none()) {
-        let nodes = by_text.entry((one.cause, &one.text)).or_default();
+    for (node, problem) in problems
+        .iter()
+        .filter(|(_, problem)| problem.backlog.is_none())
+    {
+        let nodes = by_text.entry((problem.cause, &problem.text)).or_default();
         nodes.push(node.to_string());
     }
     let lines = by_text.into_iter().map(|((_, text), mut nodes)| {
@@ -194,11 +203,15 @@ fn shortened(mut texts: Vec<String>) -> Vec<String> {
     texts
 }
 
-/// Sums up the nodes' backlogs: the receiver's answer, their size, and when they end.
+/// Adds a summary of the nodes' backlogs to the incident: the receiver's response, the total size,
+/// and when the backlogs will be sent or reach a limit.
 fn add_backlog(incident: &mut Incident, problems: &[(&str, &Problem)]) {
     let all = problems.iter();
-    let all = all.filter_map(|(node, one)| Some((node, &one.text, one.backlog.as_ref()?)));
-    let worst = (all.clone()).max_by_key(|(.., one)| (!one.error.is_empty(), one.lag_ms));
+    let all =
+        all.filter_map(|(node, problem)| Some((node, &problem.text, problem.backlog.as_ref()?)));
+    let worst = all
+        .clone()
+        .max_by_key(|(.., backlog)| (!backlog.error.is_empty(), backlog.lag_ms));
     let Some((node, text, worst)) = worst else {
         return;
     };
@@ -211,15 +224,22 @@ fn add_backlog(incident: &mut Incident, problems: &[(&str, &Problem)]) {
         _ if worst.error.is_empty() => "If the backlog grows, check `rate_limit` and the CPU.",
         _ => incident.advice,
     };
-    let samples = (all.clone()).fold(0, |sum, (.., one)| one.samples.saturating_add(sum));
+    let samples = all
+        .clone()
+        .fold(0, |sum, (.., backlog)| backlog.samples.saturating_add(sum));
     let names = shortened(all.clone().map(|(node, ..)| node.to_string()).collect()).join(", ");
-    let gone_s = (all.clone()).try_fold(0, |most, (.., one)| Some(one.gone_in_s?.max(most)));
-    let first_full = all.filter_map(|(node, _, one)| Some((one.full.as_ref()?, node)));
+    let gone_s = all
+        .clone()
+        .try_fold(0, |most, (.., backlog)| Some(backlog.gone_in_s?.max(most)));
+    let first_full = all.filter_map(|(node, _, backlog)| Some((backlog.full.as_ref()?, node)));
     let outlook = match (gone_s, first_full.min()) {
-        (Some(seconds), _) => format!("will be gone in about {}", roughly(seconds)),
+        (Some(seconds), _) => format!("will be gone in about {}", rough_duration(seconds)),
         (_, Some(((0, limit), node))) => format!("has filled {limit} of {node}"),
         (_, Some(((seconds, limit), node))) => {
-            format!("will fill {limit} of {node} in about {}", roughly(*seconds))
+            format!(
+                "will fill {limit} of {node} in about {}",
+                rough_duration(*seconds)
+            )
         }
         (None, None) => "is not shrinking".to_owned(),
     };
@@ -228,7 +248,7 @@ fn add_backlog(incident: &mut Incident, problems: &[(&str, &Problem)]) {
 }
 
 /// Rounds a forecast down to the largest unit of which it has at least two.
-fn roughly(seconds: u64) -> String {
+fn rough_duration(seconds: u64) -> String {
     let mut units = [86_400, 3_600, 60].into_iter();
     let unit = units.find(|unit| seconds >= 2 * unit).unwrap_or(1);
     format_duration((seconds - seconds % unit).saturating_mul(1_000))
@@ -249,13 +269,13 @@ mod tests {
     }
 
     #[test]
-    fn an_outage_is_one_incident_with_its_answer_and_the_first_full_disk() {
+    fn an_outage_is_one_incident_with_its_response_and_the_first_full_disk() {
         let nodes = [("a", 90_000), ("b", 11_000), ("c", 50_000)].map(|(name, seconds)| {
             let backlog = Backlog {
                 samples: 100,
                 lag_ms: seconds,
                 status: 401,
-                error: "it answers 401".to_owned(),
+                error: "it responds with 401".to_owned(),
                 full: Some((seconds, "the disk".to_owned())),
                 gone_in_s: None,
             };
@@ -265,7 +285,7 @@ mod tests {
             node
         });
         let expected = Incident {
-            title: "Samples are late for the endpoint main: it answers 401".to_owned(),
+            title: "Samples are late for the endpoint main: it responds with 401".to_owned(),
             details: vec![
                 "a cannot send (also b, c)".to_owned(),
                 "a holds samples (also b, c)".to_owned(),
@@ -286,7 +306,10 @@ mod tests {
                 gone_in_s,
                 ..Backlog::default()
             });
-            let found = incidents(&ClusterView::default(), &backlogs.map(|it| behind("a", it)));
+            let found = incidents(
+                &ClusterView::default(),
+                &backlogs.map(|backlog| behind("a", backlog)),
+            );
             assert!(found[0].details[1].ends_with(end), "{found:?}");
         }
     }

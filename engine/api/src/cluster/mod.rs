@@ -19,10 +19,10 @@ pub mod peers;
 mod ring;
 mod routes;
 pub mod status;
+pub(crate) mod stream_limit;
 mod targets;
 #[cfg(test)]
 pub(crate) mod tests;
-pub(crate) mod turns;
 mod view;
 
 pub(crate) use find::{Selector, TargetQuery, labels_contain, target_contains};

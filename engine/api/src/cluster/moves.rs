@@ -11,9 +11,9 @@ use std::sync::Arc;
 
 /// How long moves of targets are remembered. This is longer than the history that a `Timeline`
 /// keeps.
-const KEPT_MS: i64 = 3_600_000;
+const RETENTION_MS: i64 = 3_600_000;
 /// Maximum number of moves kept.
-const KEPT_MAX: usize = 1_000;
+const MOVES_MAX: usize = 1_000;
 
 /// The moves of the last hour.
 #[derive(Debug, Default)]
@@ -48,14 +48,15 @@ impl MoveLog {
         targets: impl Fn() -> FleetTargets,
         now_ms: i64,
     ) {
-        self.moves.retain(|one| one.at_ms > now_ms - KEPT_MS);
-        while self.moves.len() > KEPT_MAX {
+        self.moves.retain(|view| view.at_ms > now_ms - RETENTION_MS);
+        while self.moves.len() > MOVES_MAX {
             self.moves.pop_front();
         }
         for pair in timeline.views().windows(2) {
-            let ((_, before), (at_ms, after)) = (&pair[0], &pair[1]);
+            let (_, before) = &pair[0];
+            let (at_ms, after) = &pair[1];
             let is_known = self.moves.iter().any(|known| known.at_ms == *at_ms);
-            if *at_ms > now_ms || *at_ms <= now_ms - KEPT_MS || is_known {
+            if *at_ms > now_ms || *at_ms <= now_ms - RETENTION_MS || is_known {
                 continue;
             }
             let mut one = compare(before, after, &|name| has_crashed(name, *at_ms));
@@ -74,7 +75,7 @@ impl MoveLog {
     /// The moves, newest first.
     pub fn moves(&self) -> Vec<MoveView> {
         let mut moves: Vec<MoveView> = self.moves.iter().cloned().collect();
-        moves.sort_by_key(|one| std::cmp::Reverse(one.at_ms));
+        moves.sort_by_key(|view| std::cmp::Reverse(view.at_ms));
         moves
     }
 
@@ -90,7 +91,7 @@ fn compare(before: &View, after: &View, has_crashed: &dyn Fn(&str) -> bool) -> M
     let stages = |view: &View| -> BTreeMap<Arc<str>, _> {
         let members = view.members().iter();
         members
-            .map(|one| (one.name.clone(), one.stage.clone()))
+            .map(|active| (active.name.clone(), active.stage.clone()))
             .collect()
     };
     // Crashed nodes whose targets have not been rebalanced yet.
@@ -99,11 +100,12 @@ fn compare(before: &View, after: &View, has_crashed: &dyn Fn(&str) -> bool) -> M
             .former()
             .into_iter()
             .flat_map(|former| former.members());
-        let gone = former.filter(|one| view.index_of(&one.name).is_none());
-        gone.map(|one| one.name.clone()).collect()
+        let gone = former.filter(|active| view.index_of(&active.name).is_none());
+        gone.map(|active| active.name.clone()).collect()
     };
     let levelled: BTreeSet<Arc<str>> = dead(before).difference(&dead(after)).cloned().collect();
-    let (before, after) = (stages(before), stages(after));
+    let before = stages(before);
+    let after = stages(after);
     let names: BTreeSet<&Arc<str>> = before.keys().chain(after.keys()).collect();
     let mut nodes = Vec::new();
     let mut found = BTreeSet::new();
@@ -142,13 +144,14 @@ fn flows(before: &View, after: &View, targets: &FleetTargets) -> Vec<Flow> {
     for job in targets.jobs() {
         let [before, after] = [before, after].map(|view| JobOwners::in_view(view, job.job_name()));
         for (from, to, count) in before
-            .compare(after, job)
+            .count_owner_pairs(after, job)
             .filter(|(from, to, _)| from != to)
         {
             *counts.entry((from, to)).or_default() += count;
         }
     }
-    let mut flows: Vec<Flow> = (counts.into_iter())
+    let mut flows: Vec<Flow> = counts
+        .into_iter()
         .map(|((from, to), targets)| Flow {
             from: from.map(str::to_owned),
             to: to.map(str::to_owned),

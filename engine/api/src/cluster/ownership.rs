@@ -17,20 +17,21 @@ pub(super) const OWNERS_MAX: usize = 100;
 /// # Errors
 /// `without` is not an active member.
 pub(crate) fn owners(
-    (fleet, targets): (&Fleet, &FleetTargets),
+    fleet: &Fleet,
+    targets: &FleetTargets,
     query: &TargetQuery,
     without: Option<&str>,
 ) -> Result<OwnersView, String> {
     let left = without
-        .map(|node| Ok::<_, String>((node, after_leave(fleet, node)?)))
+        .map(|node| Ok::<_, String>((node, view_without(fleet, node)?)))
         .transpose()?;
     let mut matched = 0;
     let mut owners = Vec::new();
     for job in targets.jobs() {
-        let fitting = job.iter().filter(|target| query.fits(target));
+        let fitting = job.iter().filter(|target| query.matches_target(target));
         let fitting = fitting.inspect(|_| matched += 1);
-        let room = OWNERS_MAX - owners.len();
-        for target in first_sorted(fitting, room, |a, b| by_url(a, b), |_| true) {
+        let capacity = OWNERS_MAX - owners.len();
+        for target in first_sorted(fitting, capacity, |a, b| by_url(a, b), |_| true) {
             let left = left.as_ref().map(|(node, view)| (*node, view));
             owners.push(owner_of(fleet, target, left));
         }
@@ -44,7 +45,7 @@ pub(crate) fn owners(
 }
 
 fn owner_of(fleet: &Fleet, target: &CompactTarget, left: Option<(&str, &View)>) -> OwnerView {
-    let tenure = fleet.tenure(target);
+    let tenure = fleet.owner_history(target);
     let without = left.map(|(node, view)| WithoutView {
         node: node.to_owned(),
         owner: owner_after(fleet, view, target).map(str::to_owned),
@@ -54,17 +55,17 @@ fn owner_of(fleet: &Fleet, target: &CompactTarget, left: Option<(&str, &View)>) 
         url: target.scrape_url(),
         key: key_text(target),
         labels: label_map(target),
-        why: why(fleet, target),
+        why: owner_reason(fleet, target),
         owner: tenure.owner,
         since_ms: tenure.since_ms,
-        before: tenure.before,
+        before: tenure.previous,
         next: tenure.next,
         without,
     }
 }
 
 /// Why the target has its owner, in one sentence.
-fn why(fleet: &Fleet, target: &CompactTarget) -> String {
+fn owner_reason(fleet: &Fleet, target: &CompactTarget) -> String {
     let Some(view) = fleet.view() else {
         return why_unclustered(target);
     };
@@ -83,7 +84,7 @@ fn why(fleet: &Fleet, target: &CompactTarget) -> String {
     let count = view.members().iter().filter(with).count();
     let place = match count {
         1 => "it is the only active member with the agreed settings for the job".to_owned(),
-        _ => why_placed(view, target),
+        _ => placement_reason(view, target),
     };
     let replica = replica_prefix(target);
     let mut text =
@@ -99,7 +100,7 @@ fn why(fleet: &Fleet, target: &CompactTarget) -> String {
 
 /// Why a node without a cluster does or does not scrape the target.
 pub(super) fn why_unclustered(target: &CompactTarget) -> String {
-    match target.spot.replica.count {
+    match target.placement_key.replica.count {
         0 | 1 => "this node runs without a cluster: it scrapes all of its targets".to_owned(),
         _ => format!(
             "{}this node runs without a cluster: it scrapes replica 0 of its targets",
@@ -109,14 +110,14 @@ pub(super) fn why_unclustered(target: &CompactTarget) -> String {
 }
 
 /// The placement rule that chose the target's owner.
-fn why_placed(view: &View, target: &CompactTarget) -> String {
+fn placement_reason(view: &View, target: &CompactTarget) -> String {
     let Some(agreed) = view.job(target.job) else {
         return String::new();
     };
-    let place = agreed.place(&target.spot);
+    let place = agreed.place(&target.placement_key);
     let heavy = view.members().iter().find_map(|member| {
         let mut heavy = member.stage.heavy.iter();
-        heavy.find(|heavy| heavy.job == target.job && heavy.key == target.spot.key.0)
+        heavy.find(|heavy| heavy.job == target.job && heavy.key == target.placement_key.key.0)
     });
     let by = match (place.by, heavy) {
         (PlacedBy::Cost, Some(heavy)) => format!(
@@ -126,7 +127,7 @@ fn why_placed(view: &View, target: &CompactTarget) -> String {
         (PlacedBy::Level, _) => "it is the first member on the ring after the target's key that \
                                  stays within its even share of samples"
             .to_owned(),
-        _ if target.spot.replica.index > 0 => {
+        _ if target.placement_key.replica.index > 0 => {
             "it is the first member after the replica's key that owns no other replica".to_owned()
         }
         _ => "its token is the next on the ring after the target's key".to_owned(),
@@ -145,10 +146,11 @@ fn why_placed(view: &View, target: &CompactTarget) -> String {
 /// # Errors
 /// `leave` is not an active member.
 pub(crate) fn what_if(
-    (fleet, targets): (&Fleet, &FleetTargets),
+    fleet: &Fleet,
+    targets: &FleetTargets,
     leave: &str,
 ) -> Result<WhatIfView, String> {
-    let after = after_leave(fleet, leave)?;
+    let after = view_without(fleet, leave)?;
     let mut nodes = BTreeMap::<&str, WhatIfNode>::new();
     for member in fleet.view().into_iter().flat_map(|view| view.members()) {
         nodes.entry(&member.name).or_default().name = member.name.to_string();
@@ -163,7 +165,7 @@ pub(crate) fn what_if(
             continue;
         };
         for (owner, owner_then, count) in
-            now.compare(JobOwners::in_view(&after, job.job_name()), job)
+            now.count_owner_pairs(JobOwners::in_view(&after, job.job_name()), job)
         {
             if let Some(node) = owner.and_then(|owner| nodes.get_mut(owner)) {
                 node.before += count;
@@ -180,7 +182,7 @@ pub(crate) fn what_if(
 }
 
 /// The assignment of targets to members as it would be without the node `leave`.
-fn after_leave(fleet: &Fleet, leave: &str) -> Result<View, String> {
+fn view_without(fleet: &Fleet, leave: &str) -> Result<View, String> {
     let members = fleet.view().map_or(&[][..], |view| view.members());
     if !members.iter().any(|member| *member.name == *leave) {
         let names: Vec<&str> = members.iter().map(|member| &*member.name).collect();
@@ -210,6 +212,6 @@ pub(super) fn key_text(target: &CompactTarget) -> String {
 
 /// The target's labels after relabelling, as a map for JSON output.
 pub(super) fn label_map(target: &CompactTarget) -> BTreeMap<String, String> {
-    let own = |(name, value): (&str, &str)| (name.to_owned(), value.to_owned());
-    target.labels.iter().map(own).collect()
+    let to_owned_pair = |(name, value): (&str, &str)| (name.to_owned(), value.to_owned());
+    target.labels.iter().map(to_owned_pair).collect()
 }

@@ -2,7 +2,7 @@
 
 use super::find::target_contains;
 use super::fleet::{Fleet, why_unowned};
-use super::last_scrapes::LastScrapes;
+use super::last_scrapes::LastScrapeIndex;
 use super::ownership::{key_text, label_map, why_unclustered};
 use super::targets::{FleetTargets, by_url, first_sorted, in_batches};
 use super::view::{JobTargets, TargetView, TargetsView};
@@ -10,7 +10,7 @@ use crate::Health;
 use crate::json::health_word;
 use crate::parameters::{number, parameter};
 use ahash::AHashMap;
-use ringscrape_shard::internal::questions::LastScrape;
+use ringscrape_shard::internal::requests::LastScrape;
 use ringscrape_target::CompactTarget;
 use std::collections::{BTreeSet, HashMap};
 
@@ -123,17 +123,22 @@ impl PageQuery {
     }
 
     /// Whether the page is sorted by size: if so, whether by bytes, and whether in reverse.
-    pub(crate) fn by_size(&self) -> Option<(bool, bool)> {
-        let column = (self.column).filter(|one| matches!(one, Column::Samples | Column::Size))?;
+    pub(crate) fn size_order(&self) -> Option<(bool, bool)> {
+        let column = self
+            .column
+            .filter(|column| matches!(column, Column::Samples | Column::Size))?;
         Some((column == Column::Size, self.is_descending))
     }
 
     fn selects_job(&self, name: &str) -> bool {
         self.job.as_ref().is_none_or(|job| job == name)
-            && (self.jobs_of_config.as_ref()).is_none_or(|jobs| jobs.contains(name))
+            && self
+                .jobs_of_config
+                .as_ref()
+                .is_none_or(|jobs| jobs.contains(name))
     }
 
-    fn fits(
+    fn matches(
         &self,
         fleet: &Fleet,
         target: &CompactTarget,
@@ -144,12 +149,16 @@ impl PageQuery {
             (StateSelector::Unowned, _) => owner.is_none(),
             (StateSelector::Moving, _) => fleet.next_owner(target).is_some(),
             (StateSelector::Health(word), Some(last)) => health_word(last.health) == word,
-            // This node's shards name only the targets that they have scraped.
+            // This node's shards report only targets that they have scraped, so the health of its
+            // other targets is unknown.
             (StateSelector::Health(word), None) => word == "unknown" && owner == Some(&fleet.me),
         };
         (self.node.is_none() || owner == self.node.as_deref())
             && self.state.is_none_or(is_in_state)
-            && (self.search.as_ref()).is_none_or(|text| target_contains(target, text))
+            && self
+                .search
+                .as_ref()
+                .is_none_or(|text| target_contains(target, text))
     }
 }
 
@@ -176,7 +185,7 @@ fn sort_key<'a>(
             size.map_or(unknown, |size| i64::from(*size))
         }
         Some(Column::LastScrape) => last.and_then(LastScrape::at_ms).unwrap_or(0),
-        Some(Column::Duration) => last.map_or(0, |one| one.duration_us.into()),
+        Some(Column::Duration) => last.map_or(0, |scrape| scrape.duration_us.into()),
         // Targets with equal values are sorted by their URLs.
         Some(Column::Url) | None => 0,
     };
@@ -185,7 +194,7 @@ fn sort_key<'a>(
 
 /// Whether a target is up; `None` if unknown. A target without an owner counts as down.
 fn is_up(owner: Option<&str>, last: Option<&LastScrape>) -> Option<bool> {
-    match (owner, last.map(|one| one.health)) {
+    match (owner, last.map(|scrape| scrape.health)) {
         (None, _) | (_, Some(Health::Down)) => Some(false),
         (_, Some(Health::Up)) => Some(true),
         _ => None,
@@ -198,9 +207,10 @@ type Row<'a> = (SortKey<'a>, &'a CompactTarget);
 /// Selects and sorts the targets of a page, whose `health` is left empty. `last_scrapes` may be
 /// incomplete.
 pub(crate) fn page(
-    (fleet, targets): (&Fleet, &FleetTargets),
+    fleet: &Fleet,
+    targets: &FleetTargets,
     query: &PageQuery,
-    last_scrapes: &LastScrapes,
+    last_scrapes: &LastScrapeIndex,
 ) -> TargetsView {
     let order = |a: &Row<'_>, b: &Row<'_>| {
         let ascending = a.0.cmp(&b.0).then_with(|| by_url(a.1, b.1));
@@ -211,22 +221,27 @@ pub(crate) fn page(
     };
     // One more row shows whether there is a next page.
     let needed = query.offset.saturating_add(query.limit + 1);
-    let (mut jobs, mut failing, mut others) = (Vec::new(), Vec::new(), Vec::new());
+    let mut jobs = Vec::new();
+    let mut failing = Vec::new();
+    let mut others = Vec::new();
     for of_job in targets.jobs() {
         let mut job = JobTargets {
             name: of_job.job_name().to_owned(),
             targets: of_job.len() as u64,
             ..JobTargets::default()
         };
-        let (owners, is_selected) = (fleet.owners_of(&job.name), query.selects_job(&job.name));
+        let owners = fleet.owners_of(&job.name);
+        let is_selected = query.selects_job(&job.name);
         let mut all = Vec::with_capacity(of_job.len());
         of_job.iter().for_each(|target| all.push(&**target));
-        let rows = in_batches(&all).flat_map(|batch| batch.iter().zip(last_scrapes.of_each(batch)));
+        let rows =
+            in_batches(&all).flat_map(|batch| batch.iter().zip(last_scrapes.get_many(batch)));
         let rows = rows.filter_map(|(&target, last)| {
-            let (owner, last) = (owners.of(target), last.as_ref());
+            let owner = owners.owner_of(target);
+            let last = last.as_ref();
             job.up += u64::from(is_up(owner, last) == Some(true));
             job.down += u64::from(is_up(owner, last) == Some(false));
-            (is_selected && query.fits(fleet, target, owner, last)).then(|| {
+            (is_selected && query.matches(fleet, target, owner, last)).then(|| {
                 job.matched += 1;
                 (sort_key(query, target, owner, last), target)
             })
@@ -263,7 +278,7 @@ pub(crate) fn page(
 }
 
 fn target_view(fleet: &Fleet, target: &CompactTarget) -> TargetView {
-    let tenure = fleet.tenure(target);
+    let tenure = fleet.owner_history(target);
     TargetView {
         job: target.scrape_config.job_name.clone(),
         url: target.scrape_url(),

@@ -10,7 +10,11 @@ use serde_json::{Value, json};
 
 /// Lists the members in Grafana Agent's format.
 pub(super) fn ring(view: &ClusterView) -> Value {
-    let shards: Vec<Value> = view.members.iter().map(|one| shard(one, view)).collect();
+    let shards: Vec<Value> = view
+        .members
+        .iter()
+        .map(|member| shard(member, view))
+        .collect();
     json!({ "shards": shards, "now": timestamp(Some(view.now_ms)) })
 }
 

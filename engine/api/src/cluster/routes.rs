@@ -7,7 +7,7 @@ use super::view::ClusterView;
 use super::{Fleet, ring, status, what_if};
 use crate::envelope::{bad_data, failure, run_blocking, success};
 use crate::parameters::{Parameters, asks_all, parameter};
-use crate::{Context, Query, ask, ask_fleet, targets_of};
+use crate::{Context, ControlRequest, ask, ask_fleet, targets_of};
 use axum::Router;
 use axum::extract::{Query as UrlQuery, State};
 use axum::http::{HeaderMap, HeaderValue, StatusCode, header};
@@ -30,11 +30,11 @@ pub(crate) fn routes() -> Router<Context> {
 }
 
 async fn overview(State(context): State<Context>) -> Result<Response, Response> {
-    Ok(success(&ask(&context, Query::Overview).await?))
+    Ok(success(&ask(&context, ControlRequest::Overview).await?))
 }
 
 async fn cluster_view(context: &Context) -> Result<(ClusterView, Fleet), Response> {
-    let (mut view, fleet) = ask(context, Query::Cluster).await?;
+    let (mut view, fleet) = ask(context, ControlRequest::Cluster).await?;
     let targets = targets_of(context, &fleet).await?;
     run_blocking(move || {
         status::count_among(&mut view, &fleet, &targets);
@@ -49,21 +49,21 @@ async fn cluster(
 ) -> Result<Response, Response> {
     let all = asks_all(&parameters).map_err(|text| bad_data(&text))?;
     let (mut view, fleet) = cluster_view(&context).await?;
-    let own = ask(&context, Query::Overview).await?;
+    let own = ask(&context, ControlRequest::Overview).await?;
     let mut rates = HashMap::from([(view.this_node.clone(), own.samples_per_second)]);
     if let Some(peers) = fleet.peers.filter(|_| all) {
         // A node that has left is expected to be silent, so it is not asked.
         let members = view.members.iter();
         let others = members.filter(|member| !member.is_self && member.state.is_alive());
-        let questions = others.map(|member| (member.name.clone(), Question::Figures));
-        for (node, result) in peers::ask_all(&peers, questions.collect()).await {
+        let requests = others.map(|member| (member.name.clone(), Question::Figures));
+        for (node, result) in peers::ask_all(&peers, requests.collect()).await {
             match result {
                 Ok(Answer::Figures { samples_per_second }) => {
                     rates.insert(node, samples_per_second);
                 }
                 Ok(_) => view
                     .warnings
-                    .push(format!("{node}: unexpected type of answer")),
+                    .push(format!("{node}: unexpected type of response")),
                 Err(reason) => view.warnings.push(format!("{node}: {reason}")),
             }
         }
@@ -114,7 +114,7 @@ async fn what_if_leaves(
         return Err(bad_data("missing parameter: what-if?leave=NODE"));
     };
     let (fleet, targets) = ask_fleet(&context).await?;
-    match run_blocking(move || what_if((&fleet, &targets), &leave)).await? {
+    match run_blocking(move || what_if(&fleet, &targets, &leave)).await? {
         Ok(view) => Ok(success(&view)),
         Err(text) => Err(failure(StatusCode::NOT_FOUND, "not_found", &text)),
     }

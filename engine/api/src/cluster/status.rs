@@ -54,7 +54,7 @@ pub fn of_snapshot(
     let weights = view
         .members()
         .iter()
-        .map(|one| (&*one.name, one.stage.weight));
+        .map(|active| (&*active.name, active.stage.weight));
     let ring = Ring::new(weights);
     let shares: HashMap<&str, f64> = ring.shares().into_iter().collect();
     let member = |status: &MemberStatus| {
@@ -67,22 +67,24 @@ pub fn of_snapshot(
         this_node: snapshot.me.to_string(),
         now_ms,
         founded_ms: snapshot.founder.map(|founder| founder.founded_ms),
-        founder_id: (snapshot.founder).map_or(String::new(), |one| format!("{:016x}", one.id)),
+        founder_id: snapshot
+            .founder
+            .map_or(String::new(), |founder| format!("{:016x}", founder.id)),
         is_isolated: snapshot.is_isolated,
         is_standing_still: snapshot.is_standing_still,
         is_ready: !matches!(snapshot.waits_for, Some(WaitsFor::Cluster | WaitsFor::Size)),
-        waits_for: snapshot.waits_for.map_or("", waits_for).to_owned(),
+        waits_for: snapshot.waits_for.map_or("", wait_reason).to_owned(),
         minimum_size: setup.minimum_size,
         members: snapshot.members.iter().map(member).collect(),
         moves,
-        drift: drift(view, setup.jobs),
+        drift: job_drift(view, setup.jobs),
         ..ClusterView::default()
     }
 }
 
-fn waits_for(what: WaitsFor) -> &'static str {
+fn wait_reason(what: WaitsFor) -> &'static str {
     match what {
-        WaitsFor::Cluster => "answers from other nodes",
+        WaitsFor::Cluster => "responses from other nodes",
         WaitsFor::Discovery => "the first discovery results",
         WaitsFor::Size => "more nodes",
         WaitsFor::Agreement => "the time at which its change takes effect",
@@ -98,9 +100,9 @@ fn member_view(
     let member = &status.member;
     let stage = member.stage_at(now_ms);
     let is_self = member.name == snapshot.me;
-    let crash = (snapshot.crashes.iter()).find(|one| {
-        let crash = &one.crash;
-        one.is_valid && crash.name == member.name && crash.incarnation == member.incarnation
+    let crash = snapshot.crashes.iter().find(|status| {
+        let crash = &status.crash;
+        status.is_valid && crash.name == member.name && crash.incarnation == member.incarnation
     });
     MemberView {
         name: member.name.to_string(),
@@ -111,7 +113,9 @@ fn member_view(
         incarnation: member.incarnation,
         zone: member.zone.to_string(),
         weight: stage.weight,
-        samples_per_second_max: (stage.heavy.iter())
+        samples_per_second_max: stage
+            .heavy
+            .iter()
             .find(|cost| cost.job == HeavyTarget::BUDGET)
             .map(|cost| cost.samples_per_s),
         heavy_targets: stage.heavy.iter().filter(|cost| cost.is_target()).count() as u64,
@@ -124,8 +128,8 @@ fn member_view(
             status.last_contact_ms
         },
         clock_skew_ms: status.skew_ms,
-        dead_since_ms: crash.map(|one| one.crash.until_ms),
-        accused_by: crash.map_or(String::new(), |one| one.crash.by.to_string()),
+        dead_since_ms: crash.map(|status| status.crash.until_ms),
+        accused_by: crash.map_or(String::new(), |status| status.crash.by.to_string()),
         ..MemberView::default()
     }
 }
@@ -169,22 +173,29 @@ pub(super) fn causes(before: &Stage, after: &Stage) -> Vec<&'static str> {
     if before.jobs != after.jobs {
         causes.push("jobs");
     }
-    let is_cost = |one: &&HeavyTarget| one.job != HeavyTarget::LAYOUT;
-    if (before.heavy.iter().filter(is_cost)).ne(after.heavy.iter().filter(is_cost)) {
+    let is_cost = |target: &&HeavyTarget| target.job != HeavyTarget::LAYOUT;
+    if before
+        .heavy
+        .iter()
+        .filter(is_cost)
+        .ne(after.heavy.iter().filter(is_cost))
+    {
         causes.push("heavy");
     }
     causes
 }
 
 /// Finds the jobs that are missing or configured differently on some active members.
-fn drift(view: &View, names: &[&str]) -> Vec<DriftView> {
+fn job_drift(view: &View, names: &[&str]) -> Vec<DriftView> {
     let names: HashMap<JobId, &str> = names.iter().map(|name| (JobId::new(name), *name)).collect();
-    let mut jobs: Vec<JobId> = (view.members().iter())
+    let mut jobs: Vec<JobId> = view
+        .members()
+        .iter()
         .flat_map(|member| member.stage.jobs.iter().map(|version| version.job))
         .collect();
     jobs.sort_unstable();
     jobs.dedup();
-    let mut drift = Vec::new();
+    let mut job_drift = Vec::new();
     for job in jobs {
         let mut nodes = BTreeMap::<Option<u64>, Vec<String>>::new();
         for member in view.members() {
@@ -195,7 +206,8 @@ fn drift(view: &View, names: &[&str]) -> Vec<DriftView> {
             continue;
         }
         let is_in_force = |hash| view.job(job).is_some_and(|ring| ring.is_in_force(hash));
-        let mut versions: Vec<DriftVersion> = (nodes.into_iter())
+        let mut versions: Vec<DriftVersion> = nodes
+            .into_iter()
             .map(|(hash, nodes)| DriftVersion {
                 config_hash: hash.map_or(String::new(), |hash| format!("{hash:016x}")),
                 is_in_force: hash.is_some_and(is_in_force),
@@ -206,13 +218,13 @@ fn drift(view: &View, names: &[&str]) -> Vec<DriftView> {
         let name = names
             .get(&job)
             .map_or(format!("{:016x}", job.0), |name| (*name).to_owned());
-        drift.push(DriftView {
+        job_drift.push(DriftView {
             job: name,
             versions,
         });
     }
-    drift.sort_by(|a, b| a.job.cmp(&b.job));
-    drift
+    job_drift.sort_by(|a, b| a.job.cmp(&b.job));
+    job_drift
 }
 
 /// Fills in how many of the targets that this node has discovered each member owns.
@@ -225,7 +237,8 @@ pub fn count_targets(view: &mut ClusterView, fleet: &Fleet) {
 pub fn count_among(view: &mut ClusterView, fleet: &Fleet, targets: &FleetTargets) {
     let mut counts = HashMap::<&str, u64>::new();
     for job in targets.jobs() {
-        let (owners, mut by_index) = (fleet.owners_of(job.job_name()), AHashMap::<u32, u64>::new());
+        let owners = fleet.owners_of(job.job_name());
+        let mut by_index = AHashMap::<u32, u64>::new();
         job.iter().for_each(|target| match owners.index_of(target) {
             Some(index) => *by_index.entry(index).or_default() += 1,
             None => {
@@ -243,7 +256,7 @@ pub fn count_among(view: &mut ClusterView, fleet: &Fleet, targets: &FleetTargets
     }
     let members = view.members.iter();
     let silent = members.filter(|member| member.state == MemberState::Suspect);
-    view.targets_unscraped = view.targets_unowned + silent.map(|one| one.targets).sum::<u64>();
+    view.targets_unscraped = view.targets_unowned + silent.map(|view| view.targets).sum::<u64>();
 }
 
 /// The members as Alloy's `/api/v0/web/peers` lists them.

@@ -1,4 +1,4 @@
-//! The targets of all jobs at one moment, and a way to pick a page of them without sorting all.
+//! Holds a snapshot of the targets of all jobs, and picks a page of them without sorting them all.
 
 use ringscrape_target::{CompactTarget, Target, TargetList};
 use std::cmp::Ordering;
@@ -6,12 +6,12 @@ use std::collections::BTreeMap;
 use std::hint::black_box;
 use std::sync::Arc;
 
-/// The size of the batches of `in_batches`. They must fit into the CPU's first cache.
+/// The batch size of `in_batches`. A batch must fit into the CPU's L1 cache.
 const BATCH_TARGETS: usize = 128;
 
 /// All active targets that this node's discovery knows, whoever owns them.
 ///
-/// It may be the last to hold a million targets, so drop it on a blocking thread.
+/// This may hold the last reference to a million targets, so drop it on a blocking thread.
 #[derive(Debug, Clone, Default)]
 pub struct FleetTargets(Vec<TargetList>);
 
@@ -58,29 +58,30 @@ impl FleetTargets {
 
 /// The order in which the targets of one job are shown.
 pub(crate) fn by_url(a: &CompactTarget, b: &CompactTarget) -> Ordering {
-    let rest = |target: &CompactTarget| (target.common_key, target.spot.replica);
+    let rest = |target: &CompactTarget| (target.common_key, target.placement_key.replica);
     a.compare_urls(b).then_with(|| rest(a).cmp(&rest(b)))
 }
 
-/// Splits `targets` for a caller that reads their keys and URLs. Each batch is touched first, so
-/// that the CPU waits for the memory of many targets at once.
+/// Splits `targets` into batches, for a caller that reads their keys and URLs. Each batch is
+/// prefetched by reading it once, so that the cache misses of many targets overlap.
 pub(crate) fn in_batches<'a, 'b>(
     targets: &'b [&'a CompactTarget],
 ) -> impl Iterator<Item = &'b [&'a CompactTarget]> {
     targets.chunks(BATCH_TARGETS).inspect(|batch| {
-        black_box(batch.iter().fold(0, |all, one| all ^ one.touch()));
+        black_box(batch.iter().fold(0, |all, target| all ^ target.prefetch()));
     })
 }
 
-/// The first `count` items in `order` among those that are wanted. `is_wanted` is not called for
-/// items that are known to come later.
+/// The first `count` items in `order` among those that pass `is_wanted`. That function is not
+/// called for items that are already known to sort too late.
 pub(crate) fn first_sorted<T>(
     items: impl Iterator<Item = T>,
     count: usize,
     order: impl Fn(&T, &T) -> Ordering,
     mut is_wanted: impl FnMut(&T) -> bool,
 ) -> Vec<T> {
-    let (mut kept, mut is_cut) = (Vec::new(), false);
+    let mut kept = Vec::new();
+    let mut is_cut = false;
     items.for_each(|item| {
         if count == 0 || is_cut && order(&item, &kept[count - 1]).is_ge() || !is_wanted(&item) {
             return;

@@ -15,7 +15,7 @@ pub use ringscrape_metrics::cluster::*;
 pub struct OwnersView {
     /// The name of the responding node.
     pub this_node: String,
-    /// The answering node's time, Unix ms.
+    /// The responding node's time, Unix ms.
     pub now_ms: i64,
     /// How many targets match the query.
     pub matched: u64,
@@ -104,7 +104,7 @@ pub struct WhatIfNode {
 pub struct TargetsView {
     /// The name of the responding node.
     pub this_node: String,
-    /// The answering node's time, Unix ms.
+    /// The responding node's time, Unix ms.
     pub now_ms: i64,
     /// The number of targets that this node has discovered.
     pub total: u64,
@@ -159,7 +159,7 @@ pub struct TargetView {
     pub why_unowned: String,
     /// The next owner, if a change is agreed.
     pub next: Option<NextOwner>,
-    /// The last scrape; `None` if the owner is another node that was not asked or did not answer.
+    /// The last scrape; `None` if the owner is another node that was not asked or did not respond.
     pub health: Option<HealthView>,
 }
 
@@ -191,7 +191,7 @@ pub struct OverviewView {
     pub shards: u64,
     /// Targets that this process scrapes.
     pub targets: u64,
-    /// Samples written to the write-ahead log since the start.
+    /// Samples written to the WAL since the start.
     pub samples_total: u64,
     /// The sample rate over the last minute, or since startup if that is shorter.
     pub samples_per_second: f64,
@@ -199,7 +199,7 @@ pub struct OverviewView {
     pub scrapes: BTreeMap<String, u64>,
     /// Scheduled scrapes that were skipped, since startup.
     pub slots_missed: u64,
-    /// Samples deleted from the log before every endpoint had them, since the start.
+    /// Samples deleted from the WAL before every endpoint had them, since the start.
     pub samples_lost: u64,
     /// The remote-write endpoints.
     pub endpoints: Vec<EndpointView>,
@@ -217,9 +217,9 @@ pub struct EndpointView {
     pub url: String,
     /// Age of the oldest sample that the endpoint has not acknowledged.
     pub lag_ms: u64,
-    /// Approximate number of log bytes not yet acknowledged.
+    /// Approximate number of WAL bytes not yet acknowledged.
     pub left_bytes: u64,
-    /// Approximate number of logged samples not yet acknowledged.
+    /// Approximate number of samples in the WAL that are not yet acknowledged.
     pub left_samples: u64,
     /// Estimated seconds to clear the backlog, based on the last 30 s; `None` while the backlog
     /// grows.
@@ -236,7 +236,8 @@ pub struct EndpointView {
     pub last_answer: Option<AnswerView>,
     /// The endpoint's latest error response since startup, if any.
     pub last_error: Option<AnswerView>,
-    /// How many series the endpoint has refused alone, and not accepted since.
+    /// How many series the endpoint has refused when they were sent on their own, and not accepted
+    /// since.
     pub series_refused: u64,
     /// A few examples of the rejected series.
     pub refused: Vec<RefusedView>,

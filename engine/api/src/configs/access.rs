@@ -1,7 +1,7 @@
 //! Authorises requests to the configuration API by token, certificate, user name or address.
 
 use super::Role;
-use super::access_file::{Entry, Proof, entries};
+use super::access_file::{Credential, Entry, parse_entries};
 use crate::gate::User;
 use axum::http::request::Parts;
 use axum::http::{HeaderMap, StatusCode, header};
@@ -21,7 +21,7 @@ pub struct Access {
 
 /// The status and reason with which a request is denied.
 #[derive(Debug, PartialEq, Eq)]
-pub(super) struct Denied {
+pub(super) struct Denial {
     pub(super) status: StatusCode,
     pub(super) reason: Cow<'static, str>,
 }
@@ -32,20 +32,20 @@ pub(super) struct Caller {
     /// The name in the tokens file, or else the user name, certificate subject or address.
     pub(super) name: String,
     /// The client's address, for the log.
-    pub(super) from: String,
+    pub(super) address: String,
     /// The subject of the client's certificate, for the log.
     pub(super) certificate: Option<String>,
 }
 
 /// What the connection and basic authentication say about the caller.
 #[derive(Clone, Copy)]
-struct Sender<'a> {
+struct Credentials<'a> {
     peer: Option<&'a Peer>,
     user: Option<&'a str>,
     certificate: Option<&'a Identity>,
 }
 
-impl<'a> Sender<'a> {
+impl<'a> Credentials<'a> {
     fn of(parts: &'a Parts) -> Self {
         let peer = parts.extensions.get::<Peer>();
         Self {
@@ -58,11 +58,11 @@ impl<'a> Sender<'a> {
     fn caller(self, name: Option<&str>) -> Caller {
         let from = self.peer.map(|peer| peer.address.ip().to_string());
         let from = from.unwrap_or("unknown".to_owned());
-        let subject = self.certificate.map(|own| own.subject.as_str());
+        let subject = self.certificate.map(|identity| identity.subject.as_str());
         Caller {
             name: name.or(self.user).or(subject).unwrap_or(&from).to_owned(),
             certificate: subject.map(str::to_owned),
-            from,
+            address: from,
         }
     }
 }
@@ -80,7 +80,7 @@ impl Access {
 
     /// Parses the text of a tokens file.
     pub(super) fn parse(text: &str) -> Result<Self, String> {
-        let entries = Some(entries(text)?);
+        let entries = Some(parse_entries(text)?);
         Ok(Self { entries })
     }
 
@@ -90,36 +90,42 @@ impl Access {
         entries.is_some_and(|entries| find(entries, parts).is_ok())
     }
 
-    /// Checks that the request's caller has `role`. `is_open` says whether `--web.enable-lifecycle`
-    /// is set.
-    pub(super) fn allow(&self, parts: &Parts, role: Role, is_open: bool) -> Result<Caller, Denied> {
-        let sender = Sender::of(parts);
+    /// Checks that the request's caller has `role`. `is_lifecycle_enabled` says whether
+    /// `--web.enable-lifecycle` is set.
+    pub(super) fn allow(
+        &self,
+        parts: &Parts,
+        role: Role,
+        is_lifecycle_enabled: bool,
+    ) -> Result<Caller, Denial> {
+        let sender = Credentials::of(parts);
         if let Some(entries) = &self.entries {
-            let entry = find(entries, parts).map_err(|reason| Denied {
+            let entry = find(entries, parts).map_err(|reason| Denial {
                 status: StatusCode::UNAUTHORIZED,
                 reason,
             })?;
             if entry.role < role {
                 let name = &entry.name;
-                return Err(Denied {
+                return Err(Denial {
                     status: StatusCode::FORBIDDEN,
-                    reason: format!("the {} of {name} may read only", entry.proof.kind()).into(),
+                    reason: format!("the {} of {name} may read only", entry.credential.kind())
+                        .into(),
                 });
             }
             return Ok(sender.caller(Some(&entry.name)));
         }
         let address = sender.peer.map(|peer| peer.address.ip().to_canonical());
         let is_local_client = address.is_some_and(|address| address.is_loopback())
-            && names_loopback(&parts.headers)
+            && host_is_loopback(&parts.headers)
             && !is_forwarded(&parts.headers);
         // Detect DNS rebinding: a browser request (one with `Origin`) whose `Host` is a domain name
         // may come from an attacker's site.
         let is_rebound =
-            parts.headers.contains_key(header::ORIGIN) && !names_address(&parts.headers);
-        if role == Role::Read || (is_open && !is_rebound) || is_local_client {
+            parts.headers.contains_key(header::ORIGIN) && !host_is_address(&parts.headers);
+        if role == Role::Read || (is_lifecycle_enabled && !is_rebound) || is_local_client {
             return Ok(sender.caller(None));
         }
-        Err(Denied {
+        Err(Denial {
             status: StatusCode::FORBIDDEN,
             reason: "configurations can only be changed from this host: set up tokens with \
                      --config-api.tokens-file, or start with --web.enable-lifecycle"
@@ -131,17 +137,19 @@ impl Access {
 /// Finds the caller's entry. A token takes precedence over a certificate or a user name.
 fn find<'a>(entries: &'a [Entry], parts: &Parts) -> Result<&'a Entry, Cow<'static, str>> {
     let field = parts.headers.get(header::AUTHORIZATION);
-    if let Some(token) = field.and_then(|field| bearer(field.as_bytes())) {
+    if let Some(token) = field.and_then(|field| bearer_token(field.as_bytes())) {
         return find_token(entries, token).ok_or("the bearer token is not known".into());
     }
-    let sender = Sender::of(parts);
-    let is_sender = |entry: &&Entry| match &entry.proof {
-        Proof::Token(_) => false,
-        Proof::Subject(subject) => sender
+    let sender = Credentials::of(parts);
+    let is_sender = |entry: &&Entry| match &entry.credential {
+        Credential::Token(_) => false,
+        Credential::Subject(subject) => sender
             .certificate
-            .is_some_and(|own| own.subject == *subject),
-        Proof::San(san) => sender.certificate.is_some_and(|own| own.sans.contains(san)),
-        Proof::User(user) => sender.user == Some(user),
+            .is_some_and(|identity| identity.subject == *subject),
+        Credential::San(san) => sender
+            .certificate
+            .is_some_and(|identity| identity.sans.contains(san)),
+        Credential::User(user) => sender.user == Some(user),
     };
     let found = entries.iter().filter(is_sender);
     // A certificate with several names may match several entries; use the one with the highest
@@ -165,7 +173,7 @@ fn find_token<'a>(entries: &'a [Entry], presented: &[u8]) -> Option<&'a Entry> {
     let presented: [u8; 32] = Sha256::digest(presented).into();
     let mut found = None;
     for entry in entries {
-        if let Proof::Token(hash) = &entry.proof
+        if let Credential::Token(hash) = &entry.credential
             && bool::from(hash.ct_eq(&presented))
         {
             found = Some(entry);
@@ -175,27 +183,29 @@ fn find_token<'a>(entries: &'a [Entry], presented: &[u8]) -> Option<&'a Entry> {
 }
 
 /// Extracts the token after the case-insensitive scheme `Bearer` (RFC 9110, 11.1).
-fn bearer(field: &[u8]) -> Option<&[u8]> {
+fn bearer_token(field: &[u8]) -> Option<&[u8]> {
     let (scheme, token) = field.split_at_checked("bearer ".len())?;
     let token = token.trim_ascii();
     (scheme.eq_ignore_ascii_case(b"bearer ") && !token.is_empty()).then_some(token)
 }
 
 /// Whether `Host` is a loopback name or address, which rules out DNS rebinding.
-fn names_loopback(headers: &HeaderMap) -> bool {
-    let name = named_host(headers);
+fn host_is_loopback(headers: &HeaderMap) -> bool {
+    let name = host_without_port(headers);
     name.eq_ignore_ascii_case("localhost")
-        || (name.parse::<IpAddr>()).is_ok_and(|address| address.to_canonical().is_loopback())
+        || name
+            .parse::<IpAddr>()
+            .is_ok_and(|address| address.to_canonical().is_loopback())
 }
 
 /// Whether `Host` is an IP address or `localhost`.
-fn names_address(headers: &HeaderMap) -> bool {
-    let name = named_host(headers);
+fn host_is_address(headers: &HeaderMap) -> bool {
+    let name = host_without_port(headers);
     name.eq_ignore_ascii_case("localhost") || name.parse::<IpAddr>().is_ok()
 }
 
 /// The `Host` header without its port; empty if the header is missing.
-fn named_host(headers: &HeaderMap) -> &str {
+fn host_without_port(headers: &HeaderMap) -> &str {
     let host = headers
         .get(header::HOST)
         .and_then(|host| host.to_str().ok());
@@ -249,7 +259,7 @@ mod tests {
             let parts = parts(Some("10.0.0.1:9"), &[("authorization", token)]);
             access
                 .allow(&parts, role, false)
-                .map(|caller| (caller.name, caller.from))
+                .map(|caller| (caller.name, caller.address))
                 .map_err(|denied| denied.status.as_u16())
         };
         let ann = ("ann".to_owned(), "10.0.0.1".to_owned());
@@ -278,8 +288,10 @@ mod tests {
     #[test]
     fn without_tokens_only_this_host_may_write() {
         let access = Access::default();
-        let may = |client, headers: &[(&str, &str)], role, is_open| {
-            access.allow(&parts(client, headers), role, is_open).is_ok()
+        let may = |client, headers: &[(&str, &str)], role, is_lifecycle_enabled| {
+            access
+                .allow(&parts(client, headers), role, is_lifecycle_enabled)
+                .is_ok()
         };
         let near = Some("127.0.0.1:9");
         for host in [
@@ -354,7 +366,8 @@ mod tests {
                 .map(|caller| (caller.name, caller.certificate.unwrap_or_default()))
                 .map_err(|denied| denied.status.as_u16())
         };
-        let (read, write) = (Role::Read, Role::Write);
+        let read = Role::Read;
+        let write = Role::Write;
         let is = |name: &str, subject: &str| Ok((name.to_owned(), subject.to_owned()));
         let ci = "CN=ci,O=Example Inc";
         assert_eq!(who(ci, &[], "", "", write), is("ci", ci));

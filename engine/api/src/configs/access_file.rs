@@ -14,12 +14,12 @@ const HASH_BYTES: usize = 32;
 pub(super) struct Entry {
     pub(super) name: String,
     pub(super) role: Role,
-    pub(super) proof: Proof,
+    pub(super) credential: Credential,
 }
 
 /// How a caller is recognised.
 #[derive(Debug, PartialEq, Eq)]
-pub(super) enum Proof {
+pub(super) enum Credential {
     /// A bearer token with this SHA-256.
     Token([u8; HASH_BYTES]),
     /// A client certificate with this subject.
@@ -30,7 +30,7 @@ pub(super) enum Proof {
     User(String),
 }
 
-impl Proof {
+impl Credential {
     /// What this kind of credential is called in error messages.
     pub(super) fn kind(&self) -> &'static str {
         match self {
@@ -52,7 +52,7 @@ impl Proof {
         } else if let Some(name) = name("user:") {
             Self::User(name)
         } else {
-            let hash = hash_of_digits(text).ok_or("the SHA-256 is not 64 hexadecimal digits")?;
+            let hash = parse_hex_hash(text).ok_or("the SHA-256 is not 64 hexadecimal digits")?;
             Self::Token(hash)
         };
         match &proof {
@@ -65,37 +65,41 @@ impl Proof {
 }
 
 /// Parses a tokens file, rejecting duplicate names and credentials.
-pub(super) fn entries(text: &str) -> Result<Vec<Entry>, String> {
-    let mut entries = Vec::<Entry>::new();
+pub(super) fn parse_entries(text: &str) -> Result<Vec<Entry>, String> {
+    let mut parse_entries = Vec::<Entry>::new();
     for (index, line) in text.lines().enumerate() {
         let line = line.trim();
         if line.is_empty() || line.starts_with('#') {
             continue;
         }
         let entry = entry(line).and_then(|entry| {
-            let mut others = entries.iter();
+            let mut others = parse_entries.iter();
             if others.clone().any(|other| other.name == entry.name) {
                 return Err("the name is a duplicate");
             }
-            match others.any(|other| other.proof == entry.proof) {
-                true if matches!(entry.proof, Proof::Token(_)) => Err("the SHA-256 is a duplicate"),
+            match others.any(|other| other.credential == entry.credential) {
+                true if matches!(entry.credential, Credential::Token(_)) => {
+                    Err("the SHA-256 is a duplicate")
+                }
                 true => Err("the subject, SAN or user is a duplicate"),
                 false => Ok(entry),
             }
         });
-        entries.push(entry.map_err(|what| format!("line {}: {what}", index + 1))?);
+        parse_entries.push(entry.map_err(|what| format!("line {}: {what}", index + 1))?);
     }
-    Ok(entries)
+    Ok(parse_entries)
 }
 
 fn entry(line: &str) -> Result<Entry, &'static str> {
-    const FORM: &str = "expected a name, a role (read or write), and a SHA-256 or subject:, san: \
+    const EXPECTED_FORMAT: &str = "expected a name, a role (read or write), and a SHA-256 or subject:, san: \
                         or user: with a name";
-    let (name, rest) = line.split_once(char::is_whitespace).ok_or(FORM)?;
+    let (name, rest) = line
+        .split_once(char::is_whitespace)
+        .ok_or(EXPECTED_FORMAT)?;
     let (role, proof) = rest
         .trim_start()
         .split_once(char::is_whitespace)
-        .ok_or(FORM)?;
+        .ok_or(EXPECTED_FORMAT)?;
     let role = match role {
         "read" => Role::Read,
         "write" => Role::Write,
@@ -104,11 +108,11 @@ fn entry(line: &str) -> Result<Entry, &'static str> {
     Ok(Entry {
         name: name.to_owned(),
         role,
-        proof: Proof::parse(proof.trim())?,
+        credential: Credential::parse(proof.trim())?,
     })
 }
 
-fn hash_of_digits(text: &str) -> Option<[u8; HASH_BYTES]> {
+fn parse_hex_hash(text: &str) -> Option<[u8; HASH_BYTES]> {
     let digits = text.as_bytes();
     if digits.len() != 2 * HASH_BYTES {
         return None;
@@ -128,9 +132,15 @@ mod tests {
 
     #[test]
     fn names_may_have_blanks() {
-        let found = entries("a  read\tsubject: CN=a b,O=c \n b write san:x").unwrap();
-        let proofs = found.iter().map(|entry| &entry.proof).collect::<Vec<_>>();
-        let wanted = [Proof::Subject("CN=a b,O=c".into()), Proof::San("x".into())];
+        let found = parse_entries("a  read\tsubject: CN=a b,O=c \n b write san:x").unwrap();
+        let proofs = found
+            .iter()
+            .map(|entry| &entry.credential)
+            .collect::<Vec<_>>();
+        let wanted = [
+            Credential::Subject("CN=a b,O=c".into()),
+            Credential::San("x".into()),
+        ];
         assert_eq!(proofs, wanted.iter().collect::<Vec<_>>());
         assert_eq!(found[1].name, "b");
     }
@@ -151,7 +161,7 @@ mod tests {
             ("a read san:x\nb read san:x", "line 2: the subject, SAN"),
             ("a read san:", "need a name"),
         ] {
-            let error = entries(text).map(drop).unwrap_err();
+            let error = parse_entries(text).map(drop).unwrap_err();
             assert!(error.contains(wrong), "{text}: {error}");
         }
     }

@@ -6,7 +6,7 @@ use super::view::{ChangeView, OutcomeView};
 use ringscrape_store::StoreError;
 use tracing::info;
 
-fn word(outcome: OutcomeView) -> &'static str {
+fn outcome_name(outcome: OutcomeView) -> &'static str {
     match outcome {
         OutcomeView::Created => "created",
         OutcomeView::Updated => "updated",
@@ -16,15 +16,15 @@ fn word(outcome: OutcomeView) -> &'static str {
 }
 
 /// Logs each change of a batch that the store has applied.
-pub(super) fn made(caller: &Caller, changes: &[ChangeView], revision: u64) {
+pub(super) fn log_applied(caller: &Caller, changes: &[ChangeView], revision: u64) {
     for change in changes {
         info!(
             target: "audit",
             who = caller.name,
-            from = caller.from,
+            from = caller.address,
             certificate = caller.certificate.as_deref(),
             config = change.name,
-            outcome = word(change.outcome),
+            outcome = outcome_name(change.outcome),
             revision_before = change.revision_before.unwrap_or(0),
             revision,
             "audit: configuration changed"
@@ -33,15 +33,15 @@ pub(super) fn made(caller: &Caller, changes: &[ChangeView], revision: u64) {
 }
 
 /// Logs each change of a batch that the store has refused or not confirmed.
-pub(super) fn failed(caller: &Caller, wanted: &[RequestedChange], error: &StoreError) {
-    for one in wanted {
+pub(super) fn log_failed(caller: &Caller, wanted: &[RequestedChange], error: &StoreError) {
+    for change in wanted {
         info!(
             target: "audit",
             who = caller.name,
-            from = caller.from,
+            from = caller.address,
             certificate = caller.certificate.as_deref(),
-            config = &*one.name,
-            action = match one.what {
+            config = &*change.name,
+            action = match change.operation {
                 Operation::Put { .. } => "put",
                 Operation::Delete => "delete",
             },

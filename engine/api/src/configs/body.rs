@@ -1,7 +1,7 @@
 //! Reads a request body as text, with a size limit and a timeout.
 
-use super::answers::{self, Refusal};
-use crate::turns::{BodyError, read_body};
+use super::responses::{self, ErrorResponse};
+use crate::admission::{BodyError, read_body};
 use axum::body::Body;
 use axum::http::StatusCode;
 use axum::http::request::Parts;
@@ -14,22 +14,26 @@ const TIMEOUT: Duration = Duration::from_secs(30);
 ///
 /// # Errors
 /// The body is too long, too slow, truncated or not UTF-8.
-pub(super) async fn text(head: &Parts, body: Body, bytes_max: u64) -> Result<String, Refusal> {
+pub(super) async fn text(
+    head: &Parts,
+    body: Body,
+    bytes_max: u64,
+) -> Result<String, ErrorResponse> {
     let read = read_body(&head.extensions, body, bytes_max, TIMEOUT).await;
     let bytes = read.map_err(|error| match error {
         BodyError::TooSlow => {
             let text = format!("the body did not arrive within {} s", TIMEOUT.as_secs());
-            answers::error(StatusCode::REQUEST_TIMEOUT, &text)
+            responses::error(StatusCode::REQUEST_TIMEOUT, &text)
         }
         BodyError::TooLong => {
             let text = format!("the body is longer than {bytes_max} bytes");
-            answers::error(StatusCode::PAYLOAD_TOO_LARGE, &text)
+            responses::error(StatusCode::PAYLOAD_TOO_LARGE, &text)
         }
         BodyError::Broken(error) => {
-            answers::bad_request(format!("cannot read the whole body: {error}"))
+            responses::bad_request(format!("cannot read the whole body: {error}"))
         }
     })?;
     String::from_utf8(bytes).map_err(|_| {
-        answers::bad_request("could not unmarshal config: the body is not UTF-8".into())
+        responses::bad_request("could not unmarshal config: the body is not UTF-8".into())
     })
 }

@@ -10,13 +10,13 @@ use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
 
 /// Maximum length of `managed_by`, in bytes.
-const LABEL_BYTES_MAX: usize = 256;
+const MANAGED_BY_BYTES_MAX: usize = 256;
 
 /// A requested change.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct RequestedChange {
     pub(super) name: Arc<str>,
-    pub(super) what: Operation,
+    pub(super) operation: Operation,
     pub(super) condition: Condition,
 }
 
@@ -32,43 +32,49 @@ pub(super) enum Operation {
 
 /// Why one of the changes cannot be made.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(super) struct Fault {
+pub(super) struct ChangeError {
     pub(super) name: Arc<str>,
-    pub(super) kind: Kind,
+    pub(super) kind: ChangeErrorKind,
     pub(super) reason: String,
 }
 
-impl Fault {
-    fn new(name: &Arc<str>, kind: Kind, reason: String) -> Self {
+impl ChangeError {
+    fn new(name: &Arc<str>, kind: ChangeErrorKind, reason: String) -> Self {
         let name = name.clone();
         Self { name, kind, reason }
     }
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Kind {
+pub(super) enum ChangeErrorKind {
     Invalid,
     Conflict,
     Missing,
 }
 
 /// Checks a value of `managed_by`.
-pub(super) fn check_label(label: &str) -> Result<(), String> {
-    if label.len() > LABEL_BYTES_MAX || label.chars().any(char::is_control) {
+pub(super) fn check_managed_by(label: &str) -> Result<(), String> {
+    if label.len() > MANAGED_BY_BYTES_MAX || label.chars().any(char::is_control) {
         return Err(format!(
-            "managed_by has control characters or more than {LABEL_BYTES_MAX} bytes"
+            "managed_by has control characters or more than {MANAGED_BY_BYTES_MAX} bytes"
         ));
     }
     Ok(())
 }
 
 /// Converts a batch request into changes, or returns the faults of its malformed entries.
-pub(super) fn of_batch(batch: BatchRequest) -> Result<Vec<RequestedChange>, Vec<Fault>> {
+pub(super) fn from_batch(batch: BatchRequest) -> Result<Vec<RequestedChange>, Vec<ChangeError>> {
     let mut faults = Vec::new();
-    let mut wanted = Vec::with_capacity(batch.changes.len());
+    let mut requested = Vec::with_capacity(batch.changes.len());
     for change in batch.changes {
         let name: Arc<str> = change.name.into();
-        let mut complain = |text: &str| faults.push(Fault::new(&name, Kind::Invalid, text.into()));
+        let mut complain = |text: &str| {
+            faults.push(ChangeError::new(
+                &name,
+                ChangeErrorKind::Invalid,
+                text.into(),
+            ))
+        };
         if let Err(reason) = names::check(&name) {
             complain(&reason);
         }
@@ -96,53 +102,62 @@ pub(super) fn of_batch(batch: BatchRequest) -> Result<Vec<RequestedChange>, Vec<
                 continue;
             }
         };
-        wanted.push(RequestedChange {
+        requested.push(RequestedChange {
             name,
-            what,
+            operation: what,
             condition,
         });
     }
     match faults.is_empty() {
-        true => Ok(wanted),
+        true => Ok(requested),
         false => Err(faults),
     }
 }
 
 /// Checks that the submitted configurations are valid, that job names stay unique, and that the
-/// store has room.
+/// store has capacity for them.
 pub(super) fn check(
-    wanted: &[RequestedChange],
+    requested: &[RequestedChange],
     configs: &Configs,
     index: &mut JobIndex,
     service: &Service,
-) -> Vec<Fault> {
+) -> Vec<ChangeError> {
     index.update(configs, &service.rules);
     let mut faults = Vec::new();
-    let mut complain = |wanted: &RequestedChange, reason: String| {
-        faults.push(Fault::new(&wanted.name, Kind::Invalid, reason));
+    let mut complain = |requested: &RequestedChange, reason: String| {
+        faults.push(ChangeError::new(
+            &requested.name,
+            ChangeErrorKind::Invalid,
+            reason,
+        ));
     };
     let mut touched = HashSet::<&str>::new();
     let mut taken = HashMap::<String, &str>::new();
     let mut parsed = Vec::new();
-    for one in wanted {
-        if !touched.insert(&one.name) {
-            complain(one, "the batch changes this configuration twice".to_owned());
+    for change in requested {
+        if !touched.insert(&change.name) {
+            complain(
+                change,
+                "the batch changes this configuration twice".to_owned(),
+            );
         }
-        let Operation::Put { text, .. } = &one.what else {
+        let Operation::Put { text, .. } = &change.operation else {
             continue;
         };
-        match jobs(service, &one.name, text) {
-            Ok(jobs) => parsed.push((one, jobs)),
-            Err(reason) => complain(one, reason),
+        match jobs(service, &change.name, text) {
+            Ok(jobs) => parsed.push((change, jobs)),
+            Err(reason) => complain(change, reason),
         }
     }
-    for (one, jobs) in parsed {
+    for (change, jobs) in parsed {
         for job in jobs {
-            let stored = index.holders(&job).find(|name| !touched.contains(&***name));
+            let stored = index
+                .configs_defining(&job)
+                .find(|name| !touched.contains(&***name));
             let holder = if let Some(name) = stored {
                 Some(format!("configuration {name:?} has it"))
             } else {
-                let in_batch = taken.get(&job).filter(|name| **name != &*one.name);
+                let in_batch = taken.get(&job).filter(|name| **name != &*change.name);
                 in_batch.map(|name| format!("configuration {name:?} of the batch has it"))
             };
             if let Some(holder) = holder {
@@ -150,23 +165,27 @@ pub(super) fn check(
                     "failed to check uniqueness of config: found multiple scrape configs in \
                      config store with job name {job:?}: {holder}"
                 );
-                complain(one, reason);
+                complain(change, reason);
             }
-            taken.entry(job).or_insert(&one.name);
+            taken.entry(job).or_insert(&change.name);
         }
     }
     let stored = configs.by_name.len();
-    let is_new = |one: &&RequestedChange| {
-        matches!(one.what, Operation::Put { .. }) && !configs.by_name.contains_key(&one.name)
+    let is_new = |change: &&RequestedChange| {
+        matches!(change.operation, Operation::Put { .. })
+            && !configs.by_name.contains_key(&change.name)
     };
-    let goes = |one: &&RequestedChange| {
-        matches!(one.what, Operation::Delete) && configs.by_name.contains_key(&one.name)
+    let goes = |change: &&RequestedChange| {
+        matches!(change.operation, Operation::Delete) && configs.by_name.contains_key(&change.name)
     };
-    let left = stored.saturating_sub(wanted.iter().filter(goes).count());
+    let left = stored.saturating_sub(requested.iter().filter(goes).count());
     if let max @ 1.. = service.configs_max {
-        let room = (max as usize).saturating_sub(left);
-        for one in wanted.iter().filter(is_new).skip(room) {
-            complain(one, format!("the store is at its limit of {max} configs"));
+        let capacity = (max as usize).saturating_sub(left);
+        for change in requested.iter().filter(is_new).skip(capacity) {
+            complain(
+                change,
+                format!("the store is at its limit of {max} configs"),
+            );
         }
     }
     faults
@@ -194,29 +213,32 @@ fn jobs(service: &Service, name: &Arc<str>, text: &Arc<str>) -> Result<Vec<Strin
 
 /// Computes the outcome of each change without applying it, for a dry run.
 pub(super) fn preview(
-    wanted: &[RequestedChange],
+    requested: &[RequestedChange],
     configs: &Configs,
-) -> Result<Vec<ChangeView>, Vec<Fault>> {
-    let mut views = Vec::with_capacity(wanted.len());
+) -> Result<Vec<ChangeView>, Vec<ChangeError>> {
+    let mut views = Vec::with_capacity(requested.len());
     let mut faults = Vec::new();
-    for one in wanted {
-        let stored = configs.by_name.get(&one.name);
+    for change in requested {
+        let stored = configs.by_name.get(&change.name);
         let revision = stored.map(|stored| stored.revision);
-        let holds = match one.condition {
+        let holds = match change.condition {
             Condition::None => true,
             Condition::Absent => revision.is_none(),
             Condition::Present => revision.is_some(),
-            Condition::Revision(wanted) => revision == Some(wanted),
+            Condition::Revision(requested) => revision == Some(requested),
         };
-        let mut complain = |kind, reason| faults.push(Fault::new(&one.name, kind, reason));
+        let mut complain = |kind, reason| faults.push(ChangeError::new(&change.name, kind, reason));
         if !holds {
-            complain(Kind::Conflict, conflict(&one.name, revision));
+            complain(
+                ChangeErrorKind::Conflict,
+                conflict_message(&change.name, revision),
+            );
             continue;
         }
-        let (outcome, diff) = match (&one.what, stored) {
+        let (outcome, diff) = match (&change.operation, stored) {
             (Operation::Delete, None) => {
-                let reason = format!("configuration {} does not exist", one.name);
-                complain(Kind::Missing, reason);
+                let reason = format!("configuration {} does not exist", change.name);
+                complain(ChangeErrorKind::Missing, reason);
                 continue;
             }
             (Operation::Delete, Some(_)) => (OutcomeView::Deleted, None),
@@ -226,7 +248,7 @@ pub(super) fn preview(
             }
         };
         views.push(ChangeView {
-            name: one.name.to_string(),
+            name: change.name.to_string(),
             outcome,
             revision_before: revision,
             diff,
@@ -245,7 +267,7 @@ fn compare(
 ) -> (OutcomeView, Option<String>) {
     let before = &stored.origin.managed_by;
     if *stored.text != *text {
-        let diff = scrub::difference(&stored.name, &stored.text, text);
+        let diff = scrub::redacted_diff(&stored.name, &stored.text, text);
         return (OutcomeView::Updated, Some(diff));
     }
     match managed_by.filter(|label| label != before) {
@@ -257,7 +279,7 @@ fn compare(
     }
 }
 
-pub(super) fn conflict(name: &str, revision: Option<u64>) -> String {
+pub(super) fn conflict_message(name: &str, revision: Option<u64>) -> String {
     match revision {
         Some(revision) => {
             format!("configuration {name} was changed meanwhile: its revision is {revision}")
@@ -267,88 +289,98 @@ pub(super) fn conflict(name: &str, revision: Option<u64>) -> String {
 }
 
 /// Whether this is a put that keeps the stored `managed_by`.
-fn keeps_label(one: &RequestedChange) -> bool {
-    matches!(&one.what, Operation::Put { managed_by, .. } if managed_by.is_none())
+fn keeps_managed_by(requested_change: &RequestedChange) -> bool {
+    matches!(&requested_change.operation, Operation::Put { managed_by, .. } if managed_by.is_none())
 }
 
 /// Whether a put that keeps `managed_by` expects a revision that is not in this node's cache, so
 /// that the store must be read first.
-pub(super) fn is_behind(wanted: &[RequestedChange], configs: &Configs) -> bool {
-    wanted.iter().filter(|one| keeps_label(one)).any(|one| {
-        let known = configs.by_name.get(&one.name).map(|stored| stored.revision);
-        match one.condition {
-            Condition::None | Condition::Absent => false,
-            Condition::Present => known.is_none(),
-            Condition::Revision(revision) => known != Some(revision),
-        }
-    })
+pub(super) fn is_cache_behind(requested: &[RequestedChange], configs: &Configs) -> bool {
+    requested
+        .iter()
+        .filter(|change| keeps_managed_by(change))
+        .any(|change| {
+            let known = configs
+                .by_name
+                .get(&change.name)
+                .map(|stored| stored.revision);
+            match change.condition {
+                Condition::None | Condition::Absent => false,
+                Condition::Present => known.is_none(),
+                Condition::Revision(revision) => known != Some(revision),
+            }
+        })
 }
 
 /// Whether a write that failed with a conflict can be retried. It can if the failed condition is
 /// not the caller's own, but the one added to preserve the stored `managed_by`. `revision` is the
 /// revision currently stored.
-pub(super) fn may_try_again(wanted: &[RequestedChange], name: &str, revision: Option<u64>) -> bool {
-    let mut wanted = wanted.iter();
-    wanted.any(|one| {
-        let is_open = match one.condition {
+pub(super) fn may_try_again(
+    requested: &[RequestedChange],
+    name: &str,
+    revision: Option<u64>,
+) -> bool {
+    let mut requested = requested.iter();
+    requested.any(|change| {
+        let is_open = match change.condition {
             Condition::None => true,
             Condition::Present => revision.is_some(),
             Condition::Absent | Condition::Revision(_) => false,
         };
-        *one.name == *name && is_open && keeps_label(one)
+        *change.name == *name && is_open && keeps_managed_by(change)
     })
 }
 
 /// The condition to send to the store. A put without `managed_by` copies that field from the stored
 /// configuration, so it also requires that the stored revision has not changed since.
-fn guard(one: &RequestedChange, before: Option<&StoredConfig>) -> Condition {
-    match (one.condition, before) {
-        (Condition::None | Condition::Present, Some(stored)) if keeps_label(one) => {
+fn store_condition(change: &RequestedChange, before: Option<&StoredConfig>) -> Condition {
+    match (change.condition, before) {
+        (Condition::None | Condition::Present, Some(stored)) if keeps_managed_by(change) => {
             Condition::Revision(stored.revision)
         }
-        (Condition::None, None) if keeps_label(one) => Condition::Absent,
+        (Condition::None, None) if keeps_managed_by(change) => Condition::Absent,
         (condition, _) => condition,
     }
 }
 
 /// Converts the requested changes to the store's type.
 pub(super) fn for_store(
-    wanted: &[RequestedChange],
+    requested: &[RequestedChange],
     configs: &Configs,
     changed_by: &str,
     changed_ms: i64,
 ) -> Vec<Change> {
-    let change = |one: &RequestedChange| match &one.what {
+    let change = |change: &RequestedChange| match &change.operation {
         Operation::Delete => Change::Delete {
-            name: one.name.clone(),
-            condition: one.condition,
+            name: change.name.clone(),
+            condition: change.condition,
         },
         Operation::Put { text, managed_by } => {
-            let before = configs.by_name.get(&one.name).map(|stored| &**stored);
+            let before = configs.by_name.get(&change.name).map(|stored| &**stored);
             let label = before.map(|stored| stored.origin.managed_by.clone());
             Change::Put {
-                name: one.name.clone(),
+                name: change.name.clone(),
                 text: text.clone(),
                 origin: Origin {
                     managed_by: managed_by.clone().or(label).unwrap_or_default(),
                     changed_by: changed_by.to_owned(),
                     changed_ms,
                 },
-                condition: guard(one, before),
+                condition: store_condition(change, before),
             }
         }
     };
-    wanted.iter().map(change).collect()
+    requested.iter().map(change).collect()
 }
 
 /// Converts the outcomes that the store reports to their JSON representation.
-pub(super) fn done(
-    wanted: &[RequestedChange],
+pub(super) fn outcome_views(
+    requested: &[RequestedChange],
     configs: &Configs,
     outcomes: &[Outcome],
 ) -> Vec<ChangeView> {
-    let view = |(one, outcome): (&RequestedChange, &Outcome)| ChangeView {
-        name: one.name.to_string(),
+    let view = |(change, outcome): (&RequestedChange, &Outcome)| ChangeView {
+        name: change.name.to_string(),
         outcome: match outcome {
             Outcome::Created => OutcomeView::Created,
             Outcome::Updated => OutcomeView::Updated,
@@ -357,9 +389,12 @@ pub(super) fn done(
         },
         revision_before: match outcome {
             Outcome::Created => None,
-            _ => configs.by_name.get(&one.name).map(|stored| stored.revision),
+            _ => configs
+                .by_name
+                .get(&change.name)
+                .map(|stored| stored.revision),
         },
         diff: None,
     };
-    wanted.iter().zip(outcomes).map(view).collect()
+    requested.iter().zip(outcomes).map(view).collect()
 }

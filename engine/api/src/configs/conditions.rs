@@ -7,13 +7,13 @@ use ringscrape_store::Condition;
 
 /// The `If-Match` and `If-None-Match` headers of a request.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
-pub(super) struct Tags {
-    if_match: Option<List>,
-    if_none_match: Option<List>,
+pub(super) struct Preconditions {
+    if_match: Option<TagList>,
+    if_none_match: Option<TagList>,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]
-enum List {
+enum TagList {
     Any,
     Of(Vec<Tag>),
 }
@@ -29,7 +29,7 @@ pub(super) fn tag(revision: u64) -> String {
     format!("\"{revision}\"")
 }
 
-impl Tags {
+impl Preconditions {
     /// Parses the two headers.
     ///
     /// # Errors
@@ -38,19 +38,19 @@ impl Tags {
         if_match: Option<&[u8]>,
         if_none_match: Option<&[u8]>,
     ) -> Result<Self, String> {
-        let list = |name: &str, field: Option<&[u8]>| {
+        let parse_tag_list = |name: &str, field: Option<&[u8]>| {
             let Some(field) = field else { return Ok(None) };
             let text = str::from_utf8(field).ok();
             match text.and_then(list) {
-                Some(list) => Ok(Some(list)),
+                Some(parse_tag_list) => Ok(Some(parse_tag_list)),
                 None => Err(format!(
                     "{name} must be * or a list of tags in double quotes, such as \"12\""
                 )),
             }
         };
         Ok(Self {
-            if_match: list("If-Match", if_match)?,
-            if_none_match: list("If-None-Match", if_none_match)?,
+            if_match: parse_tag_list("If-Match", if_match)?,
+            if_none_match: parse_tag_list("If-None-Match", if_none_match)?,
         })
     }
 
@@ -60,50 +60,52 @@ impl Tags {
         let as_now = current.map_or(Condition::Absent, Condition::Revision);
         let wanted = match &self.if_match {
             None => Condition::None,
-            Some(List::Any) => Condition::Present,
+            Some(TagList::Any) => Condition::Present,
             // One of the `If-Match` tags must name the current revision.
-            Some(List::Of(tags)) => {
+            Some(TagList::Of(tags)) => {
                 let tag = tag(current?);
-                let fits = tags.iter().any(|one| !one.is_weak && one.text == tag);
+                let fits = tags
+                    .iter()
+                    .any(|other_tag| !other_tag.is_weak && other_tag.text == tag);
                 fits.then_some(as_now)?
             }
         };
         match &self.if_none_match {
             None => Some(wanted),
-            Some(List::Any) if wanted == Condition::None => Some(Condition::Absent),
+            Some(TagList::Any) if wanted == Condition::None => Some(Condition::Absent),
             // The configuration cannot be required both to exist and not to exist.
-            Some(List::Any) => None,
-            Some(List::Of(_)) => {
-                let is_named = current.is_some_and(|revision| self.has_copy(revision));
+            Some(TagList::Any) => None,
+            Some(TagList::Of(_)) => {
+                let is_named = current.is_some_and(|revision| self.is_cached_by_client(revision));
                 (!is_named).then_some(as_now)
             }
         }
     }
 
     /// Whether `If-None-Match` covers `revision`.
-    pub(super) fn has_copy(&self, revision: u64) -> bool {
+    pub(super) fn is_cached_by_client(&self, revision: u64) -> bool {
         match &self.if_none_match {
             None => false,
-            Some(List::Any) => true,
-            Some(List::Of(tags)) => {
+            Some(TagList::Any) => true,
+            Some(TagList::Of(tags)) => {
                 let tag = tag(revision);
-                tags.iter().any(|one| one.text == tag)
+                tags.iter().any(|other_tag| other_tag.text == tag)
             }
         }
     }
 }
 
-fn list(text: &str) -> Option<List> {
+fn list(text: &str) -> Option<TagList> {
     if text.trim() == "*" {
-        return Some(List::Any);
+        return Some(TagList::Any);
     }
     // Splitting at commas is safe, because the entity tags that this API issues contain none.
-    let tags = text.split(',').map(str::trim).filter(|one| !one.is_empty());
+    let tags = text.split(',').map(str::trim).filter(|tag| !tag.is_empty());
     let tags: Option<Vec<Tag>> = tags
-        .map(|one| {
-            let (is_weak, quoted) = match one.strip_prefix("W/") {
+        .map(|tag| {
+            let (is_weak, quoted) = match tag.strip_prefix("W/") {
                 Some(rest) => (true, rest),
-                None => (false, one),
+                None => (false, tag),
             };
             let inner = quoted.strip_prefix('"')?.strip_suffix('"')?;
             (!inner.contains('"')).then(|| Tag {
@@ -112,17 +114,18 @@ fn list(text: &str) -> Option<List> {
             })
         })
         .collect();
-    tags.filter(|tags| !tags.is_empty()).map(List::Of)
+    tags.filter(|tags| !tags.is_empty()).map(TagList::Of)
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
-    fn tags(if_match: &str, if_none_match: &str) -> Tags {
+    fn tags(if_match: &str, if_none_match: &str) -> Preconditions {
         let field = |text: &'static str| (!text.is_empty()).then_some(text.as_bytes());
-        let (one, other) = (if_match.to_owned().leak(), if_none_match.to_owned().leak());
-        Tags::parse(field(one), field(other)).unwrap()
+        let one = if_match.to_owned().leak();
+        let other = if_none_match.to_owned().leak();
+        Preconditions::parse(field(one), field(other)).unwrap()
     }
 
     #[test]
@@ -151,19 +154,19 @@ mod tests {
 
     #[test]
     fn copies() {
-        assert!(!tags("", "").has_copy(1));
-        assert!(tags("", "*").has_copy(1));
-        assert!(tags("", "\"2\", W/\"1\"").has_copy(1));
-        assert!(!tags("", "\"2\"").has_copy(1));
+        assert!(!tags("", "").is_cached_by_client(1));
+        assert!(tags("", "*").is_cached_by_client(1));
+        assert!(tags("", "\"2\", W/\"1\"").is_cached_by_client(1));
+        assert!(!tags("", "\"2\"").is_cached_by_client(1));
     }
 
     #[test]
     fn what_is_no_tag_is_refused() {
         for wrong in ["3", "\"3", "3\"", "\"a\"b\"", ",", "w/\"3\"", "\u{e9}"] {
             let field = Some(wrong.as_bytes());
-            assert!(Tags::parse(field, None).is_err(), "{wrong}");
-            assert!(Tags::parse(None, field).is_err(), "{wrong}");
+            assert!(Preconditions::parse(field, None).is_err(), "{wrong}");
+            assert!(Preconditions::parse(None, field).is_err(), "{wrong}");
         }
-        assert!(Tags::parse(Some(b"\"\xff\""), None).is_err());
+        assert!(Preconditions::parse(Some(b"\"\xff\""), None).is_err());
     }
 }

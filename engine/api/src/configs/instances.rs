@@ -3,10 +3,10 @@
 //! Both cover this node only. Source: the agent's docs/sources/static/api, "List current running
 //! instances of metrics subsystem" and "List current scrape targets of metrics subsystem".
 
-use super::answers::{self, Refusal};
 use super::reads::{self, ask};
-use crate::work::ANSWERS;
-use crate::{Context, Query, TargetStatus, json};
+use super::responses::{self, ErrorResponse};
+use crate::work::RESPONSE_POOL;
+use crate::{Context, ControlRequest, TargetStatus, json};
 use axum::extract::State;
 use axum::http::request::Parts;
 use axum::response::Response;
@@ -15,34 +15,42 @@ use serde_json::{Value, json};
 use std::collections::HashMap;
 
 /// The configurations that this node has accepted, by name.
-async fn running(context: &Context) -> Result<Vec<(String, NodeConfig)>, Refusal> {
-    let question = |answer| Query::Configs {
-        names: None,
-        answer,
-    };
-    let configs = ask(context, question).await?.configs.into_iter();
-    let running = configs.filter(|(_, config)| config.refusals.is_empty());
-    Ok(running.collect())
+async fn running_configs(context: &Context) -> Result<Vec<(String, NodeConfig)>, ErrorResponse> {
+    let request = |reply| ControlRequest::Configs { names: None, reply };
+    let configs = ask(context, request).await?.configs.into_iter();
+    let running_configs = configs.filter(|(_, config)| config.refusals.is_empty());
+    Ok(running_configs.collect())
 }
 
-pub(super) async fn instances(context: State<Context>, parts: Parts) -> Result<Response, Refusal> {
-    reads::may_read(&context, &parts).await?;
-    let (cluster, _) = ask(&context, Query::Cluster).await?;
-    let mut configs = running(&context).await?;
+pub(super) async fn instances(
+    context: State<Context>,
+    parts: Parts,
+) -> Result<Response, ErrorResponse> {
+    reads::authorize_read(&context, &parts).await?;
+    let (cluster, _) = ask(&context, ControlRequest::Cluster).await?;
+    let mut configs = running_configs(&context).await?;
     // Every node of a cluster has all configurations, but may own no target of one.
     configs.retain(|(_, config)| !cluster.enabled || config.targets > 0);
     let names = configs.into_iter().map(|(name, _)| name);
-    Ok(answers::data(&names.collect::<Vec<_>>()))
+    Ok(responses::data(&names.collect::<Vec<_>>()))
 }
 
-pub(super) async fn targets(context: State<Context>, parts: Parts) -> Result<Response, Refusal> {
-    reads::may_read(&context, &parts).await?;
+pub(super) async fn targets(
+    context: State<Context>,
+    parts: Parts,
+) -> Result<Response, ErrorResponse> {
+    reads::authorize_read(&context, &parts).await?;
     let mut instances = HashMap::new();
-    for (name, NodeConfig { jobs, .. }) in running(&context).await? {
+    for (name, NodeConfig { jobs, .. }) in running_configs(&context).await? {
         instances.extend(jobs.into_iter().map(|job| (job, name.clone())));
     }
-    let view = ask(&context, Query::Targets).await?;
-    let listed = ANSWERS.run(move || {
+    let all = |reply| ControlRequest::Targets {
+        job: None,
+        with_active: true,
+        reply,
+    };
+    let view = ask(&context, all).await?;
+    let listed = RESPONSE_POOL.run(move || {
         let of = |status: &TargetStatus| instances.get(status.job()).map_or("", String::as_str);
         let mut list = view.statuses;
         list.sort_by(|a, b| (of(a), a.job()).cmp(&(of(b), b.job())));
@@ -50,16 +58,21 @@ pub(super) async fn targets(context: State<Context>, parts: Parts) -> Result<Res
             .iter()
             .map(|status| target(status, of(status)))
             .collect();
-        answers::data(&list)
+        responses::data(&list)
     });
-    (listed.await).map_err(|error| answers::internal(error.to_string()))
+    listed
+        .await
+        .map_err(|error| responses::internal(error.to_string()))
 }
 
 /// Responds with an empty list, as Grafana Agent's API for logs does when its configuration has no
 /// `logs` block.
-pub(super) async fn nothing(context: State<Context>, parts: Parts) -> Result<Response, Refusal> {
-    reads::may_read(&context, &parts).await?;
-    Ok(answers::data(&Value::Array(Vec::new())))
+pub(super) async fn empty_list(
+    context: State<Context>,
+    parts: Parts,
+) -> Result<Response, ErrorResponse> {
+    reads::authorize_read(&context, &parts).await?;
+    Ok(responses::data(&Value::Array(Vec::new())))
 }
 
 fn target(status: &TargetStatus, instance: &str) -> Value {

@@ -12,8 +12,8 @@ use std::sync::Arc;
 #[derive(Debug, Default)]
 pub(super) struct JobIndex {
     /// The validator with which the indexed configurations were parsed.
-    rules: Option<Arc<dyn Validate>>,
-    known: BTreeMap<Arc<str>, IndexedConfig>,
+    validator: Option<Arc<dyn Validate>>,
+    configs: BTreeMap<Arc<str>, IndexedConfig>,
     /// The configurations that define each job name. There can be several if two nodes stored them
     /// at the same time.
     claims: Claims,
@@ -36,37 +36,40 @@ impl IndexedConfig {
 impl JobIndex {
     /// Brings the index up to date with the stored configurations.
     pub(super) fn update(&mut self, configs: &Configs, rules: &Arc<dyn Validate>) {
-        let are_same = (self.rules.as_ref()).is_some_and(|have| Arc::ptr_eq(have, rules));
+        let are_same = self
+            .validator
+            .as_ref()
+            .is_some_and(|have| Arc::ptr_eq(have, rules));
         if !are_same {
             *self = Self {
-                rules: Some(rules.clone()),
+                validator: Some(rules.clone()),
                 ..Self::default()
             };
         }
         let is_same = |known: &IndexedConfig, stored: &Arc<StoredConfig>| known.text == stored.text;
-        let found = difference(&self.known, &configs.by_name, is_same);
+        let found = difference(&self.configs, &configs.by_name, is_same);
         for name in &found.gone {
-            self.forget(name);
+            self.remove(name);
         }
         for (name, stored) in found.fresh {
-            self.forget(name);
+            self.remove(name);
             let known = IndexedConfig {
                 text: stored.text.clone(),
                 jobs: rules.jobs(name, &stored.text).unwrap_or_default(),
             };
             self.claims.add(name, known.job_names());
-            self.known.insert(name.clone(), known);
+            self.configs.insert(name.clone(), known);
         }
     }
 
-    fn forget(&mut self, name: &str) {
-        if let Some(known) = self.known.remove(name) {
+    fn remove(&mut self, name: &str) {
+        if let Some(known) = self.configs.remove(name) {
             self.claims.remove(name, known.job_names());
         }
     }
 
     /// The names of the configurations that define `job`.
-    pub(super) fn holders(&self, job: &str) -> impl Iterator<Item = &Arc<str>> {
+    pub(super) fn configs_defining(&self, job: &str) -> impl Iterator<Item = &Arc<str>> {
         self.claims.holders(job)
     }
 }
@@ -76,8 +79,11 @@ mod tests {
     use super::super::tests::{Lines, configs};
     use super::*;
 
-    fn holders(index: &JobIndex, job: &str) -> Vec<String> {
-        index.holders(job).map(|name| name.to_string()).collect()
+    fn configs_defining(index: &JobIndex, job: &str) -> Vec<String> {
+        index
+            .configs_defining(job)
+            .map(|name| name.to_string())
+            .collect()
     }
 
     #[test]
@@ -88,7 +94,7 @@ mod tests {
         let mut stored = configs(&[("a", "x\ny"), ("b", "z")]);
         index.update(&stored, &rules);
         assert_eq!(
-            (holders(&index, "y"), lines.asked()),
+            (configs_defining(&index, "y"), lines.asked()),
             (vec!["a".to_owned()], 2)
         );
         index.update(&stored, &rules);
@@ -98,17 +104,21 @@ mod tests {
         stored.by_name.insert("a".into(), changed);
         index.update(&stored, &rules);
         assert_eq!(
-            (holders(&index, "z"), lines.asked()),
+            (configs_defining(&index, "z"), lines.asked()),
             (vec!["a".into(), "b".into()], 3)
         );
-        assert!(holders(&index, "y").is_empty());
+        assert!(configs_defining(&index, "y").is_empty());
         stored.by_name.remove("b");
         index.update(&stored, &rules);
-        assert_eq!(holders(&index, "z"), ["a"]);
+        assert_eq!(configs_defining(&index, "z"), ["a"]);
 
         let other: Arc<dyn Validate> = Arc::new(Lines::default());
         index.update(&stored, &other);
-        assert_eq!(holders(&index, "x"), ["a"], "other rules read all anew");
+        assert_eq!(
+            configs_defining(&index, "x"),
+            ["a"],
+            "other rules read all anew"
+        );
     }
 
     #[test]
@@ -116,6 +126,6 @@ mod tests {
         let rules: Arc<dyn Validate> = Arc::new(Lines::default());
         let mut index = JobIndex::default();
         index.update(&configs(&[("a", "x\nbad")]), &rules);
-        assert!(holders(&index, "x").is_empty());
+        assert!(configs_defining(&index, "x").is_empty());
     }
 }

@@ -12,7 +12,7 @@ const LIMIT_DEFAULT: usize = 1_000;
 const LIMIT_MAX: usize = 10_000;
 /// Maximum size of a page that includes the configurations' YAML; lower because each is parsed to
 /// redact its secrets.
-const CONTENTS_MAX: usize = 1_000;
+const LIMIT_WITH_CONTENTS_MAX: usize = 1_000;
 /// A page ends early once the YAML in it reaches this many bytes.
 const CONTENT_BYTES_MAX: usize = 16 << 20;
 /// Any of these parameters selects the detailed, paginated list instead of plain names.
@@ -29,7 +29,7 @@ const PARAMETERS: [&str; 8] = [
 
 /// The parameters of a list request.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub(super) struct Page {
+pub(super) struct ListQuery {
     limit: usize,
     /// The last name on the previous page.
     after: Option<String>,
@@ -44,7 +44,7 @@ pub(super) struct Page {
     pub(super) has_status: bool,
 }
 
-impl Page {
+impl ListQuery {
     /// Parses the query parameters. Returns `None` if the request wants only the plain list of
     /// names.
     ///
@@ -64,7 +64,7 @@ impl Page {
         let has_contents = flag(parameters, "contents")?;
         Ok(Some(Self {
             limit: match has_contents {
-                true => limit.min(CONTENTS_MAX),
+                true => limit.min(LIMIT_WITH_CONTENTS_MAX),
                 false => limit,
             },
             after: parameters.get("after").cloned(),
@@ -79,11 +79,14 @@ impl Page {
         }))
     }
 
-    fn fits(&self, config: &StoredConfig) -> bool {
+    fn matches(&self, config: &StoredConfig) -> bool {
         let has = |text: &str| text.to_lowercase().contains(&self.search);
         config.name.starts_with(&self.prefix)
             && (self.search.is_empty() || has(&config.name) || has(&config.origin.managed_by))
-            && (self.managed_by.as_ref()).is_none_or(|label| *label == config.origin.managed_by)
+            && self
+                .managed_by
+                .as_ref()
+                .is_none_or(|label| *label == config.origin.managed_by)
     }
 }
 
@@ -105,16 +108,22 @@ pub(super) fn all_names(configs: &Configs) -> ListView {
 }
 
 /// Selects the requested page.
-pub(super) fn page(configs: &Configs, page: &Page) -> ListView {
-    let fitting = || configs.by_name.values().filter(|config| page.fits(config));
+pub(super) fn page(configs: &Configs, page: &ListQuery) -> ListView {
+    let fitting = || {
+        configs
+            .by_name
+            .values()
+            .filter(|config| page.matches(config))
+    };
     let from = match &page.after {
         None => Bound::Unbounded,
         Some(after) => Bound::Excluded(after.as_str()),
     };
-    let mut rest = (configs.by_name)
+    let mut rest = configs
+        .by_name
         .range::<str, _>((from, Bound::Unbounded))
         .map(|(_, config)| config)
-        .filter(|config| page.fits(config))
+        .filter(|config| page.matches(config))
         .peekable();
     let mut items = Vec::new();
     let mut content_bytes = 0;
@@ -155,11 +164,11 @@ mod tests {
     use super::super::tests::configs;
     use super::*;
 
-    fn parse(query: &[(&str, &str)]) -> Result<Option<Page>, String> {
+    fn parse(query: &[(&str, &str)]) -> Result<Option<ListQuery>, String> {
         let parameters = query
             .iter()
             .map(|(name, value)| (name.to_string(), value.to_string()));
-        Page::parse(&parameters.collect())
+        ListQuery::parse(&parameters.collect())
     }
 
     #[test]
@@ -192,7 +201,10 @@ mod tests {
             let page = parse(&[("limit", "99999"), ("contents", contents)]);
             page.unwrap().unwrap().limit
         };
-        assert_eq!([limit("false"), limit("true")], [LIMIT_MAX, CONTENTS_MAX]);
+        assert_eq!(
+            [limit("false"), limit("true")],
+            [LIMIT_MAX, LIMIT_WITH_CONTENTS_MAX]
+        );
     }
 
     #[test]

@@ -6,17 +6,17 @@
 
 mod access;
 mod access_file;
-mod answers;
 mod audit;
 mod body;
 mod changes;
+mod cluster_status;
 mod conditions;
-mod everywhere;
 mod instances;
 mod jobs;
 mod lists;
 mod names;
 mod reads;
+mod responses;
 mod routes;
 mod scrub;
 mod status;
@@ -46,7 +46,7 @@ pub(crate) async fn may_read_texts(
     context: &crate::Context,
     parts: &axum::http::request::Parts,
 ) -> bool {
-    context.options.reads_configs && reads::may_read(context, parts).await.is_ok()
+    context.options.reads_configs && reads::authorize_read(context, parts).await.is_ok()
 }
 
 /// Whether the caller may see the series of all stored configurations and monitors: it has the role
@@ -56,7 +56,7 @@ pub(crate) async fn is_administrator(
     parts: &axum::http::request::Parts,
 ) -> bool {
     let allows = |access: &Access| access.allow(parts, Role::Write, false).is_ok();
-    match crate::query(&context.queries, crate::Query::Service).await {
+    match crate::query(&context.queries, crate::ControlRequest::Service).await {
         Some(Some(service)) => allows(&service.access),
         Some(None) => allows(&Access::default()),
         None => false,
@@ -129,7 +129,8 @@ pub struct Counters {
 impl Counters {
     /// The counts of created, updated and deleted configurations. Unchanged puts count as updates.
     pub fn read(&self) -> [u64; 3] {
-        [&self.created, &self.updated, &self.deleted].map(|one| one.load(Ordering::Relaxed))
+        [&self.created, &self.updated, &self.deleted]
+            .map(|atomic_u_64| atomic_u_64.load(Ordering::Relaxed))
     }
 }
 

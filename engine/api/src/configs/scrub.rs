@@ -26,7 +26,7 @@ const SECRET_WORDS: [&str; 14] = [
     "service_account_key",
 ];
 /// Keys that hold no secret although they contain one of the `SECRET_WORDS`.
-const OPEN_KEYS: [&str; 1] = ["token_url"];
+const NON_SECRET_KEYS: [&str; 1] = ["token_url"];
 /// Mappings in which every value is a secret.
 const SECRET_MAPPINGS: [&str; 5] = [
     "headers",
@@ -47,7 +47,7 @@ const DIFF_CONTEXT_LINES: u32 = 3;
 /// The text is not a YAML mapping.
 pub(super) fn scrubbed(name: &str, text: &str) -> Result<String, String> {
     let mut tree = tree(name, text)?;
-    hide(&mut tree, false);
+    redact(&mut tree, false);
     Ok(yaml_text::text(&tree))
 }
 
@@ -58,30 +58,31 @@ pub(super) fn scrubbed(name: &str, text: &str) -> Result<String, String> {
 pub fn without_secrets(text: &str) -> Result<String, String> {
     let tree = ringscrape_config::parse_with_references(text);
     let mut tree = tree.map_err(|(_, message)| message)?;
-    hide(&mut tree, false);
-    hide_users_and_queries(&mut tree);
+    redact(&mut tree, false);
+    redact_users_and_queries(&mut tree);
     Ok(yaml_text::text(&tree))
 }
 
 /// A unified diff from `old` to `new`, with the secrets of both redacted.
-pub(super) fn difference(name: &str, old: &str, new: &str) -> String {
+pub(super) fn redacted_diff(name: &str, old: &str, new: &str) -> String {
     let trees = tree(name, old).and_then(|old| Ok((old, tree(name, new)?)));
     let Ok((mut old_tree, mut new_tree)) = trees else {
         return "the old or the new configuration is not YAML\n".to_owned();
     };
     let are_same = yaml_text::text(&old_tree) == yaml_text::text(&new_tree);
-    hide(&mut old_tree, false);
-    hide(&mut new_tree, false);
-    let (old, new) = (yaml_text::text(&old_tree), yaml_text::text(&new_tree));
+    redact(&mut old_tree, false);
+    redact(&mut new_tree, false);
+    let old = yaml_text::text(&old_tree);
+    let new = yaml_text::text(&new_tree);
     match (are_same, old == new) {
         (true, _) => "only comments or layout differ\n".to_owned(),
         (false, true) => "only secrets differ, which are not shown\n".to_owned(),
-        (false, false) => format!("--- stored\n+++ new\n{}", unified(&old, &new)),
+        (false, false) => format!("--- stored\n+++ new\n{}", unified_diff(&old, &new)),
     }
 }
 
 /// A unified diff of two texts.
-fn unified(old: &str, new: &str) -> String {
+fn unified_diff(old: &str, new: &str) -> String {
     let input = InternedInput::new(old, new);
     let mut diff = Diff::compute(Algorithm::Histogram, &input);
     diff.postprocess_lines(&input);
@@ -118,7 +119,7 @@ fn tree(name: &str, text: &str) -> Result<Node, String> {
 }
 
 /// Redacts the secrets in `node`. If `is_secret` is set, redacts every value below it.
-fn hide(node: &mut Node, is_secret: bool) {
+fn redact(node: &mut Node, is_secret: bool) {
     match &mut node.value {
         Value::Null => {}
         // An empty value is left as it is, since it reveals nothing.
@@ -132,7 +133,7 @@ fn hide(node: &mut Node, is_secret: bool) {
         }
         Value::List(items) => {
             for item in items {
-                hide(item, is_secret);
+                redact(item, is_secret);
             }
         }
         Value::Map(entries) => {
@@ -144,7 +145,7 @@ fn hide(node: &mut Node, is_secret: bool) {
                     || is_secret_key(&entry.key)
                     || ringscrape_config::sd::is_secret_key(&entry.key)
                     || SECRET_MAPPINGS.contains(&entry.key.as_str());
-                hide(&mut entry.node, below);
+                redact(&mut entry.node, below);
             }
         }
     }
@@ -152,13 +153,13 @@ fn hide(node: &mut Node, is_secret: bool) {
 
 /// Redacts the user name and query of every URL. Either may hold a token, and clients need no role
 /// to read the configuration file through the API.
-fn hide_users_and_queries(node: &mut Node) {
+fn redact_users_and_queries(node: &mut Node) {
     match &mut node.value {
         Value::Null => {}
-        Value::List(items) => items.iter_mut().for_each(hide_users_and_queries),
+        Value::List(items) => items.iter_mut().for_each(redact_users_and_queries),
         Value::Map(entries) => {
             let shown = entries.iter_mut().filter(|entry| entry.key != "regex");
-            shown.for_each(|entry| hide_users_and_queries(&mut entry.node));
+            shown.for_each(|entry| redact_users_and_queries(&mut entry.node));
         }
         Value::Text(text) => {
             let Some(start) = text.find("://").map(|at| at + "://".len()) else {
@@ -179,7 +180,7 @@ fn is_secret_key(key: &str) -> bool {
     let key = key.to_ascii_lowercase();
     let names_file = key.ends_with("_file") || key.ends_with("_files") || key == "token_file_path";
     !names_file
-        && !OPEN_KEYS.contains(&key.as_str())
+        && !NON_SECRET_KEYS.contains(&key.as_str())
         && SECRET_WORDS.iter().any(|word| key.contains(word))
 }
 
@@ -328,7 +329,7 @@ remote_write:
 
     #[test]
     fn differences_show_lines_and_no_secrets() {
-        let diff = |old, new| difference("n", old, new);
+        let diff = |old, new| redacted_diff("n", old, new);
         assert_eq!(diff("a: 1 # x", "a: 1"), "only comments or layout differ\n");
         let both = diff("password: a", "password: b");
         assert_eq!(both, "only secrets differ, which are not shown\n");

@@ -2,8 +2,8 @@
 
 use super::changes::{self, Operation, RequestedChange};
 use super::jobs::JobIndex;
-use super::lists::{self, Page};
-use super::{Access, Service, Validate, answers};
+use super::lists::{self, ListQuery};
+use super::{Access, Service, Validate, responses};
 use axum::body::HttpBody;
 use ringscrape_store::{Change, Condition, Configs, StoreHandle, StoreState};
 use std::collections::HashMap;
@@ -46,7 +46,7 @@ impl Requests {
     pub fn put(&mut self, configs: &Configs, name: &str, text: String) -> Option<Vec<Change>> {
         let wanted = [RequestedChange {
             name: name.into(),
-            what: Operation::Put {
+            operation: Operation::Put {
                 text: text.into(),
                 managed_by: None,
             },
@@ -60,8 +60,8 @@ impl Requests {
 
 /// Builds the response that lists all names, and returns its size in bytes.
 pub fn list(configs: &Configs) -> u64 {
-    let answer = answers::data(&lists::all_names(configs));
-    answer.body().size_hint().lower()
+    let response = responses::data(&lists::all_names(configs));
+    response.body().size_hint().lower()
 }
 
 /// Builds the first detailed page, optionally with contents, and returns its size in bytes.
@@ -70,7 +70,10 @@ pub fn page(configs: &Configs, limit: usize, has_contents: bool) -> u64 {
         ("limit".to_owned(), limit.to_string()),
         ("contents".to_owned(), has_contents.to_string()),
     ]);
-    let page = Page::parse(&parameters).ok().flatten().unwrap_or_default();
-    let answer = answers::data(&lists::page(configs, &page));
-    answer.body().size_hint().lower()
+    let page = ListQuery::parse(&parameters)
+        .ok()
+        .flatten()
+        .unwrap_or_default();
+    let response = responses::data(&lists::page(configs, &page));
+    response.body().size_hint().lower()
 }

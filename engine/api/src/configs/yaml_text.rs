@@ -73,20 +73,20 @@ fn scalar(out: &mut String, text: &str) {
 
 fn quoted(out: &mut String, text: &str) {
     out.push('"');
-    for one in text.chars() {
-        match one {
+    for character in text.chars() {
+        match character {
             '"' => out.push_str("\\\""),
             '\\' => out.push_str("\\\\"),
             '\n' => out.push_str("\\n"),
             '\t' => out.push_str("\\t"),
             // Escape control characters, Unicode line separators, the BOM and non-characters.
-            _ if one.is_control()
-                || matches!(one, '\u{2028}' | '\u{2029}' | '\u{feff}')
-                || matches!(u32::from(one) & 0xffff, 0xfffe | 0xffff) =>
+            _ if character.is_control()
+                || matches!(character, '\u{2028}' | '\u{2029}' | '\u{feff}')
+                || matches!(u32::from(character) & 0xffff, 0xfffe | 0xffff) =>
             {
-                out.push_str(&format!("\\U{:08X}", u32::from(one)));
+                out.push_str(&format!("\\U{:08X}", u32::from(character)));
             }
-            _ => out.push(one),
+            _ => out.push(character),
         }
     }
     out.push('"');

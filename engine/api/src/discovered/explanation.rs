@@ -1,6 +1,6 @@
 //! Explains a discovered target in JSON: its state, owner and relabelling steps.
 
-use super::search::{Found, TargetState};
+use super::search::{TargetMatch, TargetState};
 use crate::cluster::Fleet;
 use crate::json::labels_object;
 use ringscrape_config::ScrapeConfig;
@@ -22,7 +22,7 @@ const SHORT_BYTES: usize = 100;
 
 /// The explanation of one target. Relabelling steps of a stored configuration reveal its contents,
 /// so they are omitted unless `shows_stored` is set.
-pub(super) fn json(found: &Found<'_>, fleet: &Fleet, shows_stored: bool) -> Value {
+pub(super) fn json(found: &TargetMatch<'_>, fleet: &Fleet, shows_stored: bool) -> Value {
     let config = &found.job.config;
     let labels = found.discovered.labels(config);
     let mut out = json!({
@@ -38,28 +38,30 @@ pub(super) fn json(found: &Found<'_>, fleet: &Fleet, shows_stored: bool) -> Valu
     if let TargetState::Active(replicas) = &found.state {
         out["url"] = json!(replicas[0].scrape_url());
         out["labels"] = labels_object(replicas[0].labels.iter());
-        out["owners"] = replicas.iter().map(|one| fleet.owner(one)).collect();
+        out["owners"] = replicas.iter().map(|target| fleet.owner(target)).collect();
     }
     out
 }
 
-/// Completes the sentence "The target is …".
-pub(super) fn reason(found: &Found<'_>, fleet: &Fleet) -> String {
+/// Why the target is in its state, worded to complete the sentence "The target is …".
+pub(super) fn reason(found: &TargetMatch<'_>, fleet: &Fleet) -> String {
     match &found.state {
         TargetState::Active(replicas) => {
             let owners = replicas
                 .iter()
-                .map(|one| fleet.owner(one).unwrap_or("nobody"));
+                .map(|target| fleet.owner(target).unwrap_or("nobody"));
             format!("scraped by {}", Vec::from_iter(owners).join(" and "))
         }
         TargetState::Dropped => {
-            let (mut number, mut action) = (0, "");
+            let mut number = 0;
+            let mut action = "";
             let mut extensions = found.job.config.relabel_configs.extensions();
             found
                 .discovered
                 .for_each_step(&found.job.config, &mut |step| {
                     let extension = extensions.next().unwrap_or(Extension::NONE);
-                    (number, action) = (number + 1, extension.action_name(&step.rule));
+                    number += 1;
+                    action = extension.action_name(&step.rule);
                 });
             format!("dropped by rule {number} ({action})")
         }
@@ -71,18 +73,24 @@ pub(super) fn reason(found: &Found<'_>, fleet: &Fleet) -> String {
 }
 
 fn steps(discovered: &Discovered, config: &ScrapeConfig, mut input: Labels) -> Vec<Value> {
-    let (mut steps, mut bytes) = (Vec::new(), 0);
+    let mut steps = Vec::new();
+    let mut bytes = 0;
     let mut extensions = config.relabel_configs.extensions();
-    discovered.for_each_step(config, &mut |one| {
+    discovered.for_each_step(config, &mut |other_step| {
         let extension = extensions.next().unwrap_or(Extension::NONE);
-        bytes += one.output.byte_len();
-        steps.push(step(&input, &one, extension, bytes > STEPS_BYTES_MAX));
-        input = one.output;
+        bytes += other_step.output.byte_len();
+        steps.push(step(
+            &input,
+            &other_step,
+            extension,
+            bytes > STEPS_BYTES_MAX,
+        ));
+        input = other_step.output;
     });
     steps
 }
 
-/// What one rule has done to `input`.
+/// Describes in JSON what one relabelling rule has done to the labels `input`.
 pub(crate) fn step(input: &Labels, step: &Step, extension: &Extension, shortens: bool) -> Value {
     let Step {
         rule,

@@ -9,7 +9,7 @@ use crate::cluster::{TargetQuery, owners};
 use crate::envelope::{bad_data, failure, run_search, success};
 use crate::parameters::{Parameters, parameter};
 use crate::work::has_time;
-use crate::{Context, Query, ask, ask_fleet, configs};
+use crate::{Context, ControlRequest, ask, ask_fleet, configs};
 use axum::extract::State;
 use axum::http::StatusCode;
 use axum::http::request::Parts;
@@ -24,7 +24,7 @@ const SEARCH_TIME_MAX: Duration = Duration::from_secs(10);
 const REASONS_MAX: usize = 5;
 
 pub(crate) async fn scrape_pools(context: State<Context>) -> Result<Response, Response> {
-    let jobs = ask(&context, Query::Jobs).await?;
+    let jobs = ask(&context, ControlRequest::Jobs).await?;
     let mut names: Vec<&str> = jobs
         .iter()
         .map(|job| job.config.job_name.as_str())
@@ -34,15 +34,18 @@ pub(crate) async fn scrape_pools(context: State<Context>) -> Result<Response, Re
 }
 
 pub(crate) async fn jobs(context: State<Context>) -> Result<Response, Response> {
-    let jobs = ask(&context, Query::Jobs).await?.into_iter().map(|job| {
-        json!({
-            "name": job.config.job_name,
-            "discovered": search::discovered_count(&job),
-            "active": job.active,
-            "dropped": job.dropped,
-            "invalid": job.invalid,
-        })
-    });
+    let jobs = ask(&context, ControlRequest::Jobs)
+        .await?
+        .into_iter()
+        .map(|job| {
+            json!({
+                "name": job.config.job_name,
+                "discovered": search::discovered_count(&job),
+                "active": job.active,
+                "dropped": job.dropped,
+                "invalid": job.invalid,
+            })
+        });
     Ok(success(&json!({ "jobs": Value::from_iter(jobs) })))
 }
 
@@ -53,7 +56,7 @@ pub(crate) async fn targets(
 ) -> Result<Response, Response> {
     let search = Search::parse(&parameters).map_err(|text| bad_data(&text))?;
     let shows_stored = configs::may_read_texts(&context, &parts).await;
-    let jobs = ask(&context, Query::Jobs).await?;
+    let jobs = ask(&context, ControlRequest::Jobs).await?;
     let (fleet, targets) = ask_fleet(&context).await?;
     run_search(move || {
         let Some(found) = search.run(&jobs, &targets, &has_time(SEARCH_TIME_MAX)) else {
@@ -62,7 +65,7 @@ pub(crate) async fn targets(
         let page = found.iter().take(search.limit);
         success(&json!({
             "thisNode": *fleet.me,
-            "targets": Value::from_iter(page.map(|one| explanation::json(one, &fleet, shows_stored))),
+            "targets": Value::from_iter(page.map(|found| explanation::json(found, &fleet, shows_stored))),
             "hasMore": found.len() > search.limit,
         }))
     })
@@ -78,14 +81,10 @@ pub(crate) async fn owner(
         .unwrap_or_default()
         .to_owned();
     let query = TargetQuery::parse(&text).map_err(|text| bad_data(&text))?;
-    let jobs = ask(&context, Query::Jobs).await?;
+    let jobs = ask(&context, ControlRequest::Jobs).await?;
     let (fleet, targets) = ask_fleet(&context).await?;
     run_search(move || {
-        match owners(
-            (&fleet, &targets),
-            &query,
-            parameter(&parameters, "without"),
-        ) {
+        match owners(&fleet, &targets, &query, parameter(&parameters, "without")) {
             Ok(found) if found.matched > 0 => return success(&found),
             Ok(_) => {}
             Err(text) => return bad_data(&text),
@@ -94,11 +93,11 @@ pub(crate) async fn owner(
         let Some(found) = search.run(&jobs, &targets, &has_time(SEARCH_TIME_MAX)) else {
             return timed_out();
         };
-        let reasons = found.iter().take(REASONS_MAX).map(|one| {
+        let reasons = found.iter().take(REASONS_MAX).map(|found| {
             format!(
                 "in job {} it is {}",
-                one.job.config.job_name,
-                explanation::reason(one, &fleet)
+                found.job.config.job_name,
+                explanation::reason(found, &fleet)
             )
         });
         let text = match Vec::from_iter(reasons).join("; ").as_str() {

@@ -26,7 +26,7 @@ pub(super) struct Search {
     pub(super) limit: usize,
 }
 
-pub(super) struct Found<'a> {
+pub(super) struct TargetMatch<'a> {
     pub(super) job: &'a DiscoveredJob,
     pub(super) discovered: Discovered,
     pub(super) state: TargetState<'a>,
@@ -90,7 +90,7 @@ impl Search {
         jobs: &'a [DiscoveredJob],
         active: &'a FleetTargets,
         has_time: &dyn Fn() -> bool,
-    ) -> Option<Vec<Found<'a>>> {
+    ) -> Option<Vec<TargetMatch<'a>>> {
         let jobs = jobs.iter().filter(|job| {
             self.job
                 .as_ref()
@@ -100,11 +100,12 @@ impl Search {
             .clone()
             .map(|job| (job.config.job_name.as_str(), job))
             .collect();
-        let (mut page, mut to_skip) = (Vec::new(), self.offset);
+        let mut page = Vec::new();
+        let mut to_skip = self.offset;
         let mut fills_page = |job, discovered, state: TargetState<'a>| {
-            if self.wants(state.name()) {
+            if self.selects_state(state.name()) {
                 match to_skip {
-                    0 => page.push(Found {
+                    0 => page.push(TargetMatch {
                         job,
                         discovered,
                         state,
@@ -114,7 +115,11 @@ impl Search {
             }
             page.len() > self.limit
         };
-        for list in active.jobs().iter().filter(|_| self.wants("active")) {
+        for list in active
+            .jobs()
+            .iter()
+            .filter(|_| self.selects_state("active"))
+        {
             let Some(&job) = by_name.get(list.job_name()) else {
                 continue;
             };
@@ -124,14 +129,17 @@ impl Search {
                 }
             }
         }
-        for job in jobs.filter(|job| self.wants_inactive_of(job)) {
+        for job in jobs.filter(|job| self.needs_inactive_targets(job)) {
             // The active targets by key, until they have been seen. Other discovered targets with
             // the same key are duplicates.
             let mut originals = AHashMap::new();
-            if (self.wants("duplicate") || self.wants("invalid"))
+            if (self.selects_state("duplicate") || self.selects_state("invalid"))
                 && let Some(list) = active.of_job(&job.config.job_name)
             {
-                originals.extend(list.iter().map(|one| (one.common_key, Some(&**one))));
+                originals.extend(
+                    list.iter()
+                        .map(|target| (target.common_key, Some(&**target))),
+                );
             }
             for discovered in job.groups.iter().flat_map(|group| group.discovered()) {
                 if !has_time() {
@@ -140,9 +148,13 @@ impl Search {
                 if !self.matches(job, &|| discovered.clone(), None) {
                     continue;
                 }
-                let is_original = |one: &CompactTarget| one.discovered() == discovered;
+                let is_original = |target: &CompactTarget| target.discovered() == discovered;
                 let state = match discovered.key(&job.config) {
-                    Ok(Some(_)) if !self.wants("duplicate") && !self.wants("invalid") => continue,
+                    Ok(Some(_))
+                        if !self.selects_state("duplicate") && !self.selects_state("invalid") =>
+                    {
+                        continue;
+                    }
                     Ok(Some(key))
                         if originals
                             .get(&key)
@@ -154,7 +166,7 @@ impl Search {
                         continue;
                     }
                     Ok(Some(key)) if !originals.contains_key(&key) => discovered
-                        .lack_of_room(&job.config)
+                        .capacity_error(&job.config)
                         .map_or(TargetState::Duplicate, TargetState::Invalid),
                     Ok(Some(_)) => TargetState::Duplicate,
                     Ok(None) => TargetState::Dropped,
@@ -175,7 +187,9 @@ impl Search {
         list: &'a TargetList,
     ) -> Vec<Vec<&'a CompactTarget>> {
         let all = || list.iter().map(|target| &**target);
-        let factor = all().next().map_or(1, |one| one.spot.replica.count.max(1));
+        let factor = all()
+            .next()
+            .map_or(1, |target| target.placement_key.replica.count.max(1));
         let needed = self.offset.saturating_add(self.limit + 1);
         let mut first = first_sorted(
             all(),
@@ -184,25 +198,27 @@ impl Search {
             |target| self.matches(job, &|| target.discovered(), Some(target)),
         );
         if factor > 1 {
-            let keys = AHashSet::from_iter(first.iter().map(|one| one.common_key));
-            first = all().filter(|one| keys.contains(&one.common_key)).collect();
+            let keys = AHashSet::from_iter(first.iter().map(|target| target.common_key));
+            first = all()
+                .filter(|target| keys.contains(&target.common_key))
+                .collect();
             first.sort_unstable_by(|a, b| by_url(a, b));
         }
         let targets = first.chunk_by(|a, b| a.common_key == b.common_key);
         targets.map(<[_]>::to_vec).collect()
     }
 
-    fn wants(&self, state: &str) -> bool {
+    fn selects_state(&self, state: &str) -> bool {
         self.state.as_ref().is_none_or(|wanted| wanted == state)
     }
 
-    fn wants_inactive_of(&self, job: &DiscoveredJob) -> bool {
+    fn needs_inactive_targets(&self, job: &DiscoveredJob) -> bool {
         let has_duplicates =
             discovered_count(job) as u64 > job.active as u64 + job.dropped + job.invalid;
         !matches!(self.target, Some(TargetQuery::Key(_)))
-            && (self.wants("dropped") && job.dropped > 0
-                || self.wants("invalid") && job.invalid > 0
-                || self.wants("duplicate") && has_duplicates)
+            && (self.selects_state("dropped") && job.dropped > 0
+                || self.selects_state("invalid") && job.invalid > 0
+                || self.selects_state("duplicate") && has_duplicates)
     }
 
     fn matches(
@@ -213,10 +229,12 @@ impl Search {
     ) -> bool {
         let labels = || discovered().labels(&job.config);
         let has_text = |text: &String| {
-            target.is_some_and(|one| target_contains(one, text)) || labels_contain(&labels(), text)
+            target.is_some_and(|target| target_contains(target, text))
+                || labels_contain(&labels(), text)
         };
         let is_target = |query: &TargetQuery| {
-            target.is_some_and(|one| query.fits(one)) || query.fits_discovered(&labels)
+            target.is_some_and(|target| query.matches_target(target))
+                || query.matches_discovered(&labels)
         };
         self.text.as_ref().is_none_or(has_text) && self.target.as_ref().is_none_or(is_target)
     }

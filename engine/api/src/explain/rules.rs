@@ -13,7 +13,8 @@ use std::collections::{BTreeMap, HashSet};
 use std::sync::Arc;
 
 pub(crate) const RULES_BYTES_MAX: u64 = 64 << 10;
-/// The most changed targets that are explained, and about the most bytes of JSON for them.
+/// The maximum number of changed targets that are explained, and the approximate maximum size of
+/// their JSON.
 const SHOWN_MAX: usize = 20;
 const SHOWN_BYTES_MAX: usize = 1 << 20;
 
@@ -39,10 +40,17 @@ pub(crate) fn as_yaml(rules: &Rules) -> String {
         let names = |names: &Vec<String>| names.iter().map(|name| text(name)).collect();
         let sources = rule.source_labels.as_ref().map(names);
         let entry = |(key, node): (&str, Option<Node>)| {
-            let (key, key_at, node) = (key.to_owned(), at, node?);
+            let key = key.to_owned();
+            let key_at = at;
+            let node = node?;
             Some(Entry { key, key_at, node })
         };
-        let condition = Vec::from_iter(extension.condition.iter().map(|one| text(one.as_str())));
+        let condition = Vec::from_iter(
+            extension
+                .condition
+                .iter()
+                .map(|selector| text(selector.as_str())),
+        );
         let labels = extension.labels.iter();
         let labels = Vec::from_iter(labels.filter_map(|(name, to)| entry((name, Some(text(to))))));
         let keys = [
@@ -79,17 +87,18 @@ pub(crate) fn as_yaml(rules: &Rules) -> String {
     }
 }
 
-/// What one list of rules makes of the targets so far.
-struct Tally {
+/// The results of one list of relabelling rules for the targets seen so far: their keys, and their
+/// number by state.
+struct RelabelCounts {
     config: Arc<ScrapeConfig>,
     keys: HashSet<u64>,
     by_state: BTreeMap<&'static str, u64>,
 }
 
 /// A target's state, and either the target or the reason why it is invalid.
-type Relabelled = (&'static str, Option<Arc<Target>>, String);
+type RelabelledTarget = (&'static str, Option<Arc<Target>>, String);
 
-impl Tally {
+impl RelabelCounts {
     fn new(config: Arc<ScrapeConfig>) -> Self {
         let by_state = ["active", "dropped", "invalid", "duplicate"].map(|state| (state, 0));
         Self {
@@ -99,7 +108,7 @@ impl Tally {
         }
     }
 
-    fn add(&mut self, discovered: &Discovered) -> Relabelled {
+    fn add(&mut self, discovered: &Discovered) -> RelabelledTarget {
         let result = match discovered.relabelled(&self.config) {
             Ok(Some(target)) => match self.keys.insert(target.common_key.0) {
                 true => ("active", Some(target), String::new()),
@@ -124,19 +133,24 @@ pub(crate) fn try_on_targets(
         relabel_configs: rules,
         ..ScrapeConfig::clone(&job.config)
     });
-    let (mut before, mut after) = (Tally::new(job.config.clone()), Tally::new(tried.clone()));
-    let (mut checked, mut changed, mut shown, mut shown_bytes) = (0, 0, Vec::new(), 0);
+    let mut before = RelabelCounts::new(job.config.clone());
+    let mut after = RelabelCounts::new(tried.clone());
+    let mut checked = 0;
+    let mut changed = 0;
+    let mut shown = Vec::new();
+    let mut shown_bytes = 0;
     let all = job.groups.iter().flat_map(|group| group.discovered());
     for discovered in all.take_while(|_| has_time()) {
         checked += 1;
-        let (was, is) = (before.add(&discovered), after.add(&discovered));
-        let effect = |(state, target, _): &Relabelled| {
-            let settings = |one: &Arc<Target>| {
+        let was = before.add(&discovered);
+        let is = after.add(&discovered);
+        let effect = |(state, target, _): &RelabelledTarget| {
+            let settings = |target: &Arc<Target>| {
                 (
-                    one.common_key,
-                    one.interval_ms,
-                    one.timeout_ms,
-                    one.histograms,
+                    target.common_key,
+                    target.interval_ms,
+                    target.timeout_ms,
+                    target.histograms,
                 )
             };
             (*state, target.as_ref().map(settings))
@@ -168,12 +182,12 @@ pub(crate) fn try_on_targets(
     })
 }
 
-fn describe((state, target, reason): &Relabelled) -> Value {
+fn describe((state, target, reason): &RelabelledTarget) -> Value {
     json!({
         "state": state,
         "reason": reason,
-        "url": target.as_ref().map(|one| &one.scrape_url),
-        "labels": target.as_ref().map(|one| labels_object(one.labels.iter())),
+        "url": target.as_ref().map(|target| &target.scrape_url),
+        "labels": target.as_ref().map(|target| labels_object(target.labels.iter())),
     })
 }
 

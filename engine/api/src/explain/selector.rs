@@ -15,14 +15,15 @@ const TEXT_BYTES_MAX: usize = 4 << 10;
 /// A selector such as `http_requests_total{code=~"5.."}`.
 #[derive(Clone)]
 pub(crate) struct SeriesSelector {
-    /// The name before the braces, if there is one, and others that may stand for it.
+    /// The metric name before the braces, if there is one, and the names of inputs from which
+    /// aggregation could produce it.
     names: Vec<String>,
     /// Each matcher, with the name of its label.
     matchers: Vec<(String, Selector)>,
 }
 
 impl SeriesSelector {
-    /// An empty text matches all series.
+    /// Parses a selector. An empty text matches all series.
     pub(crate) fn parse(text: &str) -> Result<Self, String> {
         let text = text.trim();
         let (name, braces) = text.split_at(text.find('{').unwrap_or(text.len()));
@@ -40,17 +41,21 @@ impl SeriesSelector {
         }
         Ok(Self {
             names: Vec::from_iter((!name.is_empty()).then(|| name.to_owned())),
-            matchers: Selector::parse(if braces.is_empty() { "{}" } else { braces })?.each(),
+            matchers: Selector::parse(if braces.is_empty() { "{}" } else { braces })?
+                .split_matchers(),
         })
     }
 
     pub(crate) fn matches(&self, labels: &Labels) -> bool {
-        (self.names.is_empty() || self.names.iter().any(|own| labels.get("__name__") == own))
-            && self.matchers.iter().all(|(_, one)| one.matches(labels))
+        (self.names.is_empty() || self.names.iter().any(|name| labels.get("__name__") == name))
+            && self
+                .matchers
+                .iter()
+                .all(|(_, selector)| selector.matches(labels))
     }
 
-    /// The same selector with only the matchers for the labels that `keeps`.
-    pub(crate) fn only(&self, keeps: impl Fn(&str) -> bool) -> Self {
+    /// The same selector with only the matchers whose label name passes `keeps`.
+    pub(crate) fn restricted_to(&self, keeps: impl Fn(&str) -> bool) -> Self {
         let mut part = self.clone();
         part.matchers.retain(|(name, _)| keeps(name));
         if !keeps("__name__") {
@@ -59,24 +64,29 @@ impl SeriesSelector {
         part
     }
 
-    /// A selector that also matches the series whose names would match with one of the `suffixes`.
-    pub(crate) fn or_before(mut self, suffixes: impl Iterator<Item = String>) -> Self {
+    /// Widens the selector to also match series whose names would match after one of the `suffixes`
+    /// is appended.
+    pub(crate) fn or_with_suffixes(mut self, suffixes: impl Iterator<Item = String>) -> Self {
         for suffix in suffixes {
-            let stem = self.names.first().and_then(|own| own.strip_suffix(&suffix));
+            let stem = self
+                .names
+                .first()
+                .and_then(|name| name.strip_suffix(&suffix));
             self.names.extend(stem.map(str::to_owned));
             self.matchers.retain(|(name, _)| name != "__name__");
         }
         self
     }
 
-    /// The targets whose labels do not rule out a match, the likeliest first. Jobs take turns,
-    /// because the targets of one job tend to have the same metrics.
-    pub(crate) fn rank<'a>(
+    /// The targets whose labels do not rule out a matching series, the likeliest first. Jobs are
+    /// interleaved, because the targets of one job tend to have the same metrics.
+    pub(crate) fn rank_targets<'a>(
         &self,
         targets: impl Iterator<Item = &'a Arc<CompactTarget>>,
     ) -> Vec<&'a Arc<CompactTarget>> {
         let mut turns = HashMap::<_, usize>::new();
-        let (mut ranked, mut changed) = (Vec::new(), HashMap::new());
+        let mut ranked = Vec::new();
+        let mut changed = HashMap::new();
         for target in targets {
             let changed: &Vec<bool> = changed.entry(target.job).or_insert_with(|| {
                 let rules = &target.scrape_config.rules;
@@ -86,32 +96,33 @@ impl SeriesSelector {
                     .map(|(name, _)| is_changed(name.as_str()))
                     .collect()
             });
-            if let Some(fit) = self.fit(target, changed) {
-                let turn = turns.entry((target.job, fit)).or_default();
+            if let Some(match_score) = self.match_score(target, changed) {
+                let turn = turns.entry((target.job, match_score)).or_default();
                 *turn += 1;
-                ranked.push((Reverse(fit), *turn, target));
+                ranked.push((Reverse(match_score), *turn, target));
             }
         }
-        ranked.sort_by_key(|(fit, turn, _)| (*fit, *turn));
+        ranked.sort_by_key(|(match_score, turn, _)| (*match_score, *turn));
         ranked.into_iter().map(|(.., target)| target).collect()
     }
 
-    /// The matchers that the target's own labels meet, less those that they fail. `None` if they
-    /// fail one for a label that all its series have unchanged.
-    /// `changed` says for each matcher whether series may have another value than their target.
-    fn fit(&self, target: &CompactTarget, changed: &[bool]) -> Option<i32> {
-        let mut fit = 0;
+    /// Scores a target: the number of matchers that its labels satisfy, minus the number that they
+    /// fail. Returns `None` if they fail a matcher on a label that all the target's series inherit
+    /// unchanged. `changed` says for each matcher whether a series may have a different value than
+    /// its target.
+    fn match_score(&self, target: &CompactTarget, changed: &[bool]) -> Option<i32> {
+        let mut match_score = 0;
         for ((name, matcher), is_changed) in self.matchers.iter().zip(changed) {
             if target.labels.get(name).is_empty() {
                 continue;
             }
             match matcher.matches(&target.labels) {
-                true => fit += 1,
-                false if *is_changed => fit -= 1,
+                true => match_score += 1,
+                false if *is_changed => match_score -= 1,
                 false => return None,
             }
         }
-        Some(fit)
+        Some(match_score)
     }
 }
 
@@ -148,7 +159,7 @@ mod tests {
     #[test]
     fn names_and_matchers_are_read() {
         let labels = Labels::from_pairs([("__name__", "m"), ("a", "1")]);
-        let matches = |text| SeriesSelector::parse(text).map(|one| one.matches(&labels));
+        let matches = |text| SeriesSelector::parse(text).map(|selector| selector.matches(&labels));
         for text in ["", "m", " m {a=\"1\"} ", "{__name__=~\"m|n\",b=\"\"}"] {
             assert_eq!(matches(text), Ok(true), "{text}");
         }
@@ -177,9 +188,11 @@ mod tests {
             .map(|target| Arc::new(CompactTarget::from(&*target)))
             .collect();
         let ranked = |text| {
-            let ranked = SeriesSelector::parse(text).unwrap().rank(all.iter());
-            let name = |one: &Arc<CompactTarget>| {
-                [one.labels.get("job"), one.labels.get("instance")].concat()
+            let ranked = SeriesSelector::parse(text)
+                .unwrap()
+                .rank_targets(all.iter());
+            let name = |target: &Arc<CompactTarget>| {
+                [target.labels.get("job"), target.labels.get("instance")].concat()
             };
             Vec::from_iter(ranked.into_iter().map(name)).join(" ")
         };

@@ -1,16 +1,17 @@
-//! Keeps the last hour of a node's main figures in fixed space, and adds those of several nodes.
+//! Keeps the last hour of a node's main stats in fixed space, and adds those of several nodes.
 
-use ringscrape_shard::internal::questions::Reading;
+use ringscrape_shard::internal::requests::GraphStats;
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, VecDeque};
 
-/// Points lie at the multiples of this on all nodes, so that they can be added.
+/// The time between two points. All nodes record at multiples of it, so that their points can be
+/// summed.
 pub(super) const STEP_MS: i64 = 15_000;
-const POINTS: usize = 240;
-/// A point has the lags of this many endpoints: of those that are furthest behind.
+const POINTS_MAX: usize = 240;
+/// A point records the lag of at most this many endpoints, those that are furthest behind.
 const LAGS_MAX: usize = 8;
 
-/// The figures at one time.
+/// The stats at one time.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
 pub(super) struct Point {
@@ -53,7 +54,7 @@ impl History {
     pub(super) fn record(
         &mut self,
         at_ms: i64,
-        shards: Vec<Reading>,
+        shards: Vec<GraphStats>,
         samples_per_second: u64,
         memory_bytes: u64,
     ) {
@@ -72,7 +73,7 @@ impl History {
             });
         }
         // After the clock was set back, points lie in the future.
-        let kept = at_ms - (POINTS as i64 - 1) * STEP_MS..at_ms;
+        let kept = at_ms - (POINTS_MAX as i64 - 1) * STEP_MS..at_ms;
         self.0.retain(|old| kept.contains(&old.at_ms));
         self.0.push_back(point);
     }
@@ -88,7 +89,8 @@ pub(super) fn sum<'a>(nodes: impl Iterator<Item = &'a [Point]> + Clone) -> Vec<P
     let mut sums = BTreeMap::<i64, (usize, Point)>::new();
     for point in nodes.clone().flatten() {
         let (count, sum) = sums.entry(point.at_ms).or_default();
-        (*count, sum.at_ms) = (*count + 1, point.at_ms);
+        *count += 1;
+        sum.at_ms = point.at_ms;
         sum.add(point);
     }
     let firsts = Vec::from_iter(nodes.filter_map(<[Point]>::first));
@@ -104,10 +106,10 @@ mod tests {
 
     fn history(steps: impl IntoIterator<Item = i64>, lag_ms: u64) -> Vec<Point> {
         let mut history = History::default();
-        let shard = Reading {
+        let shard = GraphStats {
             series: 10,
             lags_ms: (0..100).map(|n| (format!("e{n}"), lag_ms + n)).collect(),
-            ..Reading::default()
+            ..GraphStats::default()
         };
         for step in steps {
             history.record(step * STEP_MS, vec![shard.clone(); 2], 1, 1);
@@ -118,7 +120,7 @@ mod tests {
     #[test]
     fn the_space_is_fixed_and_a_clock_that_is_set_back_leaves_no_future() {
         let points = history(0..1_000, 0);
-        assert_eq!((points.len(), points[0].at_ms), (POINTS, 760 * STEP_MS));
+        assert_eq!((points.len(), points[0].at_ms), (POINTS_MAX, 760 * STEP_MS));
         assert_eq!((points[0].series, points[0].lags_ms.len()), (20, LAGS_MAX));
         assert_eq!(history([1, 2, 3, 4, 3], 0).len(), 3);
     }
@@ -127,7 +129,9 @@ mod tests {
     fn a_missing_point_is_a_gap_and_not_a_drop() {
         let nodes = [history(1..=5, 0), history([2, 4], 500), Vec::new()];
         let sums = sum(nodes.iter().map(Vec::as_slice));
-        let series = sums.iter().map(|one| (one.at_ms / STEP_MS, one.series));
+        let series = sums
+            .iter()
+            .map(|point| (point.at_ms / STEP_MS, point.series));
         assert_eq!(Vec::from_iter(series), [(1, 20), (2, 40), (4, 40)]);
         assert_eq!(sums[1].lags_ms[0], ("e99".to_owned(), 599));
     }

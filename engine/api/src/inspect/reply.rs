@@ -1,19 +1,19 @@
-//! Defines how a node replies to a question about targets and series, and why it may refuse.
+//! Defines how a node replies to a request about targets and series, and why it may refuse.
 
-use crate::work::Unfinished;
-use ringscrape_shard::internal::questions::InspectError;
+use crate::work::WorkError;
+use ringscrape_shard::internal::requests::InspectError;
 use serde::{Deserialize, Serialize};
 
-/// An answer as it is sent. `Refused` has the form that all releases use.
+/// A response as it is sent. `Refused` has the form that all releases use.
 #[derive(Serialize, Deserialize)]
 pub(super) enum Reply<T> {
     Inspected(T),
     Refused(String),
 }
 
-/// Why this node does not answer a question.
+/// Why this node refuses a request.
 #[derive(Debug, thiserror::Error)]
-pub(super) enum Refusal {
+pub(super) enum InspectRefusal {
     #[error(
         "bodies may hold secrets: to see them, start the node with --web.enable-bodies, or with \
          `run --web.enable-lifecycle`"
@@ -30,10 +30,10 @@ pub(super) enum Refusal {
     #[error(transparent)]
     Shard(#[from] InspectError),
     #[error(transparent)]
-    Unfinished(#[from] Unfinished),
+    Unfinished(#[from] WorkError),
 }
 
-impl Refusal {
+impl InspectRefusal {
     pub(super) fn encode(self) -> Vec<u8> {
         serde_json::to_vec(&Reply::<()>::Refused(self.to_string())).unwrap_or_default()
     }

@@ -1,4 +1,4 @@
-//! Counts the series that an aggregation rule takes and makes, on one node and in the cluster.
+//! Counts the input and output series of an aggregation rule, on one node and in the cluster.
 
 use ringscrape_shard::internal::aggregating::Rule;
 use serde::{Deserialize, Serialize};
@@ -13,13 +13,13 @@ pub(super) struct RuleRow {
     /// Tells rules with the same name apart.
     fingerprint: String,
     selectors: Vec<String>,
-    /// The name of each output's results, with `…` for that of the input.
+    /// The metric name of each output, in which `…` stands for the input's name.
     names: Vec<String>,
     inputs: u64,
     results: u64,
-    /// The inputs that are not sent, less the results.
+    /// The series saved: the inputs that are not sent, minus the output series.
     saves: i64,
-    /// For how long its next results have been due, on the node where that is longest.
+    /// How long the rule's next output is overdue, on the node that is furthest behind.
     lag_ms: i64,
     /// Whether no node has had an input for it.
     matches_nothing: bool,
@@ -27,22 +27,29 @@ pub(super) struct RuleRow {
 
 impl RuleRow {
     pub(super) fn of(view: &Rule, now_ms: i64) -> Self {
-        let (rule, figures) = (&view.naming.rule, view.figures());
-        let shaping = view.endpoints[0].shaping();
+        let rule = &view.naming.rule;
+        let stats = view.stats();
+        let shaping = view.endpoints[0].shaping.as_ref();
         let is_kept = shaping.is_some_and(|shaping| shaping.keep_input);
-        let selectors = rule.selectors.iter().map(|own| own.as_str().to_owned());
-        let names = rule.outputs.iter().map(|own| rule.result_name("…", *own));
+        let selectors = rule
+            .selectors
+            .iter()
+            .map(|selector| selector.as_str().to_owned());
+        let names = rule
+            .outputs
+            .iter()
+            .map(|output| rule.result_name("…", *output));
         Self {
             endpoint: view.entry.clone(),
             rule: rule.name.clone(),
             fingerprint: format!("{:016x}", rule.fingerprint),
             selectors: selectors.collect(),
             names: names.collect(),
-            inputs: figures.inputs,
-            results: figures.series,
-            saves: if is_kept { 0 } else { figures.inputs as i64 } - figures.series as i64,
-            lag_ms: figures.lag_ms(now_ms).unwrap_or(0),
-            matches_nothing: figures.matches_nothing,
+            inputs: stats.inputs,
+            results: stats.series,
+            saves: if is_kept { 0 } else { stats.inputs as i64 } - stats.series as i64,
+            lag_ms: stats.lag_ms(now_ms).unwrap_or(0),
+            matches_nothing: stats.matches_nothing,
         }
     }
 }
@@ -51,8 +58,9 @@ impl RuleRow {
 pub(super) fn merged(all: impl Iterator<Item = RuleRow>) -> Vec<RuleRow> {
     let mut rows = Vec::<RuleRow>::new();
     for row in all {
-        let is_same =
-            |own: &&mut RuleRow| own.endpoint == row.endpoint && own.fingerprint == row.fingerprint;
+        let is_same = |rule_row: &&mut RuleRow| {
+            rule_row.endpoint == row.endpoint && rule_row.fingerprint == row.fingerprint
+        };
         match rows.iter_mut().find(is_same) {
             Some(sum) => {
                 sum.inputs = sum.inputs.saturating_add(row.inputs);

@@ -1,12 +1,15 @@
-//! Answers, on a target's owner, what becomes of its series and which ones its limits leave out.
+//! Runs on a target's owner: explains what becomes of the target's series, and lists those that its
+//! limits leave out.
 
-use super::reply::Refusal;
-use crate::explain::{Explained, SeriesSelector, Tracer, WORK_TIME_MAX, parse_rules};
-use crate::work::{Pool, SEARCHES, has_time};
+use super::reply::InspectRefusal;
+use crate::explain::{SeriesSelector, SeriesTracer, TargetExplanation, WORK_TIME_MAX, parse_rules};
+use crate::work::{Pool, SEARCH_POOL, has_time};
 use ringscrape_model::labels::Labels;
 use ringscrape_shard::internal::cardinality::Stage;
-use ringscrape_shard::internal::questions::{Fate, InspectError, SeriesBatches, Shards};
-use ringscrape_shard::internal::series_limits::Usage;
+use ringscrape_shard::internal::requests::{
+    InspectError, SeriesBatches, SeriesStatus, ShardInspector,
+};
+use ringscrape_shard::internal::series_limits::SeriesUsage;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 
@@ -14,85 +17,94 @@ use std::collections::BTreeMap;
 const SERIES_MAX: usize = 50_000;
 const SERIES_BYTES_MAX: usize = 16 << 20;
 pub(super) const SHOWN_MAX: usize = 100;
-/// The most rows of refused series in an answer.
+/// The most rows of refused series in a response.
 const REFUSED_ROWS_MAX: usize = 100;
 
-/// A question about the series of one target.
+/// A request about the series of one target.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
-pub(super) struct Explain {
+pub(super) struct ExplainRequest {
     pub(super) key: u64,
     pub(super) selector: String,
     pub(super) limit: usize,
     /// YAML of the rules to try in place of the job's.
     pub(super) rules: Option<String>,
-    /// Whether the asking node shows bodies.
+    /// Whether the requesting node may show scrape bodies.
     pub(super) shows_bodies: bool,
     /// Whether the caller may see the series of stored configurations.
     #[serde(default)]
     pub(super) shows_stored: bool,
 }
 
-/// The first `limit` series that `is_wanted`, or fewer once they have `SERIES_BYTES_MAX`.
-pub(super) async fn select(
+/// The first `limit` series that pass `is_wanted`, or fewer once their labels reach
+/// `SERIES_BYTES_MAX`.
+pub(super) async fn select_series(
     mut all: SeriesBatches,
-    (limit, pool): (usize, &'static Pool),
+    limit: usize,
+    pool: &'static Pool,
     is_wanted: impl Fn(&Labels) -> bool + Clone + Send + 'static,
-) -> Result<Vec<(Labels, Fate)>, Refusal> {
-    let (mut found, mut bytes) = (Vec::new(), 0);
+) -> Result<Vec<(Labels, SeriesStatus)>, InspectRefusal> {
+    let mut found = Vec::new();
+    let mut bytes = 0;
     while found.len() < limit && bytes < SERIES_BYTES_MAX {
         let batch = all.next().await?;
         if batch.is_empty() {
             break;
         }
-        let (is_wanted, room) = (is_wanted.clone(), limit - found.len());
-        let wanted = batch.into_iter().filter(move |one| is_wanted(&one.0));
-        let wanted = pool.run(move || Vec::from_iter(wanted.take(room))).await?;
-        bytes += wanted.iter().map(|one| one.0.byte_len()).sum::<usize>();
+        let is_wanted = is_wanted.clone();
+        let capacity = limit - found.len();
+        let wanted = batch.into_iter().filter(move |series| is_wanted(&series.0));
+        let wanted = pool
+            .run(move || Vec::from_iter(wanted.take(capacity)))
+            .await?;
+        bytes += wanted
+            .iter()
+            .map(|series| series.0.byte_len())
+            .sum::<usize>();
         found.extend(wanted);
     }
     Ok(found)
 }
 
-/// `shows_bodies` is that of this node.
+/// Explains one target's series. `shows_bodies` says whether this node may show scrape bodies.
 pub(super) async fn explain(
-    shards: &Shards,
-    question: Explain,
+    shards: &ShardInspector,
+    request: ExplainRequest,
     shows_bodies: bool,
-) -> Result<Explained, Refusal> {
-    let key = question.key;
+) -> Result<TargetExplanation, InspectRefusal> {
+    let key = request.key;
     let receivers = shards.receivers(key).await?;
     let report = shards.target(key).await?;
     let target = report.target.clone();
-    if target.scrape_config.rules.is_stored() && !question.shows_stored {
-        return Err(InspectError::Stored.into());
+    if target.scrape_config.rules.is_stored() && !request.shows_stored {
+        return Err(InspectError::StoredConfig.into());
     }
-    let tracer = SEARCHES.run(move || {
-        let tried = question
+    let tracer = SEARCH_POOL.run(move || {
+        let tried = request
             .rules
             .map(|text| parse_rules(&text, &target.scrape_config));
-        let tracer = Tracer {
+        let tracer = SeriesTracer {
             receivers,
-            selector: SeriesSelector::parse(&question.selector)?,
-            tried: tried.transpose()?,
-            shows_input: shows_bodies && question.shows_bodies,
-            shown_max: question.limit.min(SHOWN_MAX),
+            selector: SeriesSelector::parse(&request.selector)?,
+            trial_rules: tried.transpose()?,
+            shows_input: shows_bodies && request.shows_bodies,
+            shown_max: request.limit.min(SHOWN_MAX),
             target,
         };
         Ok((tracer.prefilter(), tracer))
     });
-    let (prefilter, tracer) = tracer.await?.map_err(Refusal::Explain)?;
+    let (prefilter, tracer) = tracer.await?.map_err(InspectRefusal::Explain)?;
     let all = shards.series(key, Stage::Before).await?;
-    let series = select(all, (SERIES_MAX, &SEARCHES), move |one| {
-        prefilter.matches(one)
+    let series = select_series(all, SERIES_MAX, &SEARCH_POOL, move |labels| {
+        prefilter.matches(labels)
     })
     .await?;
-    let found = SEARCHES.run(move || {
+    let found = SEARCH_POOL.run(move || {
         let mut found = tracer.run(&series, &has_time(WORK_TIME_MAX));
         let bytes: usize = series.iter().map(|(labels, _)| labels.byte_len()).sum();
         if series.len() == SERIES_MAX || bytes >= SERIES_BYTES_MAX {
             let count = series.len();
-            (found.notes).push(format!(
+            found.notes.push(format!(
                 "Only {count} series were looked at: narrow the selector."
             ));
         }
@@ -101,18 +113,22 @@ pub(super) async fn explain(
     let mut found = found.await?;
     match report.results.first() {
         None => found.notes.push("It has not been scraped yet.".to_owned()),
-        Some(false) => {
-            (found.notes).push(format!("Its last scrape has failed: {}", report.last_error))
-        }
+        Some(false) => found
+            .notes
+            .push(format!("Its last scrape has failed: {}", report.last_error)),
         Some(true) => {}
     }
-    found.notes.extend(report.limit.as_ref().and_then(refusal));
+    found
+        .notes
+        .extend(report.limit.as_ref().and_then(describe_limit));
     Ok(found)
 }
 
 /// Says what a target's limit leaves out, if anything.
-pub(super) fn refusal(usage: &Usage) -> Option<String> {
-    let (key, limit, series) = (usage.key, usage.limit, usage.refused.samples);
+pub(super) fn describe_limit(usage: &SeriesUsage) -> Option<String> {
+    let key = usage.key;
+    let limit = usage.limit;
+    let series = usage.refused.samples;
     let metrics = usage.refused.by_metric.iter();
     let metrics = String::from_iter(metrics.map(|(name, count)| format!(", {count} of {name}")));
     (series > 0).then(|| {
@@ -128,20 +144,20 @@ pub(super) fn refusal(usage: &Usage) -> Option<String> {
 #[serde(rename_all = "camelCase", default)]
 pub(super) struct RefusedRow {
     job: String,
-    /// Empty for all that are not named.
+    /// The metric name; empty in the row that sums up all metrics without a row of their own.
     metric: String,
     limit: String,
     series: u64,
     targets: u64,
-    /// The target with the most of them, and their number.
+    /// The key of the target with the most refused series. `largest_series` is their number.
     largest_key: String,
     largest_series: u64,
 }
 
 /// What the limits of this node's targets leave out.
-pub(super) async fn refused(shards: &Shards) -> Result<Vec<RefusedRow>, InspectError> {
+pub(super) async fn refused_rows(shards: &ShardInspector) -> Result<Vec<RefusedRow>, InspectError> {
     let mut rows = Vec::new();
-    for (target, usage) in shards.refusing().await? {
+    for (target, usage) in shards.targets_at_series_limit().await? {
         let named = usage.refused.by_metric.iter();
         let rest = usage.refused.samples - named.clone().map(|(_, count)| count).sum::<u32>();
         let all = named
@@ -172,7 +188,8 @@ pub(super) fn merged(rows: impl IntoIterator<Item = RefusedRow>) -> Vec<RefusedR
             row.series = row.series.saturating_add(sum.series);
             row.targets = row.targets.saturating_add(sum.targets);
             if sum.largest_series > row.largest_series {
-                (row.largest_key, row.largest_series) = (sum.largest_key, sum.largest_series);
+                row.largest_key = sum.largest_key;
+                row.largest_series = sum.largest_series;
             }
         }
         sums.insert(id, row);

@@ -23,19 +23,21 @@ use tokio::sync::{Semaphore, SemaphorePermit};
 use tokio::time::timeout;
 
 const UPLOAD_TIME_MAX: Duration = Duration::from_secs(120);
-/// This is less than Prometheus waits, so that it learns the reason.
+/// How long a push may wait to be written. This is shorter than Prometheus' timeout, so that the
+/// sender learns why it failed.
 const WRITE_TIME_MAX: Duration = Duration::from_secs(20);
-/// One body takes at most this part of the memory limit, and all that wait take twice as much.
-const BODY_ONE_IN: u64 = 16;
-/// A body of up to this size gets its buffer at once.
-const USUAL_BYTES_MAX: usize = 128 << 10;
+/// One body may take the memory limit divided by this. All waiting bodies together may take twice
+/// as much.
+const BODY_MEMORY_DIVISOR: u64 = 16;
+/// The buffer for a body of up to this size is allocated in advance.
+const PREALLOCATED_BYTES_MAX: usize = 128 << 10;
 /// Only this much of a header is read.
 const HEADER_BYTES_MAX: usize = 200;
 
 /// The web server's side of `--web.enable-remote-write-receiver`.
 #[derive(Debug)]
-pub struct Pushes {
-    /// The way to the shards.
+pub struct PushHandler {
+    /// Decodes pushed samples and passes them to the shards.
     pub receiver: PushReceiver,
     tenant_header: Option<HeaderName>,
     body_bytes: Semaphore,
@@ -43,14 +45,14 @@ pub struct Pushes {
     senders: Mutex<Senders>,
 }
 
-impl Pushes {
+impl PushHandler {
     /// Senders may choose their tenant only if there is a `tenant_header`.
     pub fn new(
         receiver: PushReceiver,
         tenant_header: Option<HeaderName>,
         memory_bytes: u64,
     ) -> Self {
-        let body_bytes_max = (memory_bytes / BODY_ONE_IN).min(u32::MAX.into()) as usize;
+        let body_bytes_max = (memory_bytes / BODY_MEMORY_DIVISOR).min(u32::MAX.into()) as usize;
         Self {
             receiver,
             tenant_header,
@@ -78,7 +80,7 @@ impl Pushes {
         self.senders.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    async fn take(
+    async fn accept_push(
         &self,
         body: Body,
         form: Result<Form, Refusal>,
@@ -91,7 +93,7 @@ impl Pushes {
         let extra = parameters.filter(|(name, _)| name == "extra_label");
         let written = self.receiver.write(Push {
             body,
-            form: form?,
+            format: form?,
             tenant,
             extra_labels: ExtraLabels::new(extra.map(|(_, value)| value))?,
         });
@@ -100,21 +102,24 @@ impl Pushes {
             .or(Err(Refusal::Timeout))?
     }
 
-    /// Memory is taken as the bytes arrive, so a client cannot hold any by announcing them.
+    /// Reads a body. Memory is reserved as the bytes arrive, so a client cannot tie any up merely
+    /// by announcing a large body.
     async fn read(&self, body: Body) -> Result<(Vec<u8>, SemaphorePermit<'_>), Refusal> {
         let stated_bytes = body.size_hint().lower() as usize;
         self.check_size(stated_bytes)?;
-        let take = |len: usize| {
+        let accept_push = |len: usize| {
             self.body_bytes
                 .try_acquire_many(len as u32)
                 .or(Err(Refusal::Memory))
         };
-        let (mut bytes, mut memory, mut chunks) = (Vec::new(), take(0)?, body.into_data_stream());
-        bytes.reserve(stated_bytes.min(USUAL_BYTES_MAX));
+        let mut bytes = Vec::new();
+        let mut memory = accept_push(0)?;
+        let mut chunks = body.into_data_stream();
+        bytes.reserve(stated_bytes.min(PREALLOCATED_BYTES_MAX));
         while let Some(chunk) = chunks.next().await {
             let chunk = chunk.or(Err(Refusal::Timeout))?;
             self.check_size(bytes.len() + chunk.len())?;
-            memory.merge(take(chunk.len())?);
+            memory.merge(accept_push(chunk.len())?);
             bytes.extend_from_slice(&chunk);
         }
         Ok((bytes, memory))
@@ -131,16 +136,22 @@ impl Pushes {
     }
 }
 
-/// All values of a header, so that two tenants make an invalid one.
+/// Joins all values of a header, so that a request with two tenant headers has an invalid tenant.
 fn header_text(parts: &Parts, name: &HeaderName) -> String {
-    let values = Vec::from_iter(parts.headers.get_all(name).iter().map(|one| one.as_bytes()));
+    let values = Vec::from_iter(
+        parts
+            .headers
+            .get_all(name)
+            .iter()
+            .map(|value| value.as_bytes()),
+    );
     let bytes = values.join(&b',');
     String::from_utf8_lossy(&bytes[..bytes.len().min(HEADER_BYTES_MAX)]).into_owned()
 }
 
 pub(crate) async fn write(request: Request) -> Response {
     let (parts, body) = request.into_parts();
-    let Some(pushes) = parts.extensions.get::<Arc<Pushes>>() else {
+    let Some(pushes) = parts.extensions.get::<Arc<PushHandler>>() else {
         let text = "ringscrape takes no pushed samples without --web.enable-remote-write-receiver";
         return failure(StatusCode::NOT_FOUND, "not_found", text);
     };
@@ -162,7 +173,7 @@ pub(crate) async fn write(request: Request) -> Response {
         tenant: pushes.tenant_header.as_ref().map(text).unwrap_or_default(),
     };
     let query = parts.uri.query().unwrap_or_default();
-    let taken = pushes.take(body, form.clone(), sender.tenant.clone(), query);
+    let taken = pushes.accept_push(body, form.clone(), sender.tenant.clone(), query);
     let (counts, refusal) = match taken.await {
         Ok(counts) => {
             let text = |problem| {
@@ -179,14 +190,15 @@ pub(crate) async fn write(request: Request) -> Response {
     let form = form.ok();
     pushes
         .senders()
-        .note((sender, form), &counts, refusal.as_ref());
+        .record(sender, form, &counts, refusal.as_ref());
     response(
         refusal,
-        Some(&counts).filter(|_| form.is_some_and(|own| own.is_v2)),
+        Some(&counts).filter(|_| form.is_some_and(|form| form.is_v2)),
     )
 }
 
-/// Only a sender of 2.0 is told what was `written`.
+/// Builds the response to a push. Only a sender of remote write 2.0 is told the counts in
+/// `written`.
 fn response(refusal: Option<Refusal>, written: Option<&Counts>) -> Response {
     let written = written.map(|counts| {
         [
@@ -209,7 +221,7 @@ fn response(refusal: Option<Refusal>, written: Option<&Counts>) -> Response {
 }
 
 pub(crate) async fn show(request: Request) -> Response {
-    let Some(pushes) = request.extensions().get::<Arc<Pushes>>() else {
+    let Some(pushes) = request.extensions().get::<Arc<PushHandler>>() else {
         return success(&json!({"enabled": false}));
     };
     let mut view = pushes.senders().view();

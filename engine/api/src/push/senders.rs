@@ -1,4 +1,4 @@
-//! Counts pushes by their results, and remembers the latest of each sender.
+//! Counts pushes by their result, and remembers the latest push of each sender.
 
 use ringscrape_metrics::Exposition;
 use ringscrape_metrics::table::{PUSH_INVALID_SAMPLES, PUSH_REQUESTS, PUSH_SAMPLES};
@@ -9,13 +9,13 @@ use std::cmp::Reverse;
 use std::collections::HashMap;
 use std::net::IpAddr;
 
-/// Further senders only count in the totals.
+/// The maximum number of senders tracked individually. Further senders only count in the totals.
 const SENDERS_MAX: usize = 10_000;
 const SHOWN_MAX: usize = 20;
 /// A silent sender and an old error are forgotten after this long.
-const KEPT_MS: u64 = 15 * 60_000;
-/// How often they are looked for, and how often each kind of refusal is logged.
-const PAUSE_MS: u64 = 60_000;
+const RETENTION_MS: u64 = 15 * 60_000;
+/// How often expired senders and errors are removed, and how often each kind of refusal is logged.
+const SWEEP_INTERVAL_MS: u64 = 60_000;
 
 #[derive(Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub(super) struct Sender {
@@ -25,7 +25,7 @@ pub(super) struct Sender {
 }
 
 #[derive(Debug, Default)]
-struct Seen {
+struct SenderStats {
     samples: u64,
     form: Option<Form>,
     at_ms: i64,
@@ -35,7 +35,7 @@ struct Seen {
 
 #[derive(Debug, Default)]
 pub(super) struct Senders {
-    recent: HashMap<Sender, Seen>,
+    recent: HashMap<Sender, SenderStats>,
     swept_ms: i64,
     /// For each result, the number of requests and the time of its last warning.
     results: [(u64, i64); Refusal::RESULTS.len()],
@@ -43,17 +43,18 @@ pub(super) struct Senders {
 }
 
 impl Senders {
-    pub(super) fn note(
+    pub(super) fn record(
         &mut self,
-        (sender, form): (Sender, Option<Form>),
+        sender: Sender,
+        form: Option<Form>,
         counts: &Counts,
         refusal: Option<&Refusal>,
     ) {
         let now_ms = self.sweep();
         let (requests, warned_ms) = &mut self.results[refusal.map_or(0, Refusal::index)];
         *requests += 1;
-        if let Some(reason) = refusal.filter(|own| **own != Refusal::NotReady)
-            && now_ms.abs_diff(*warned_ms) >= PAUSE_MS
+        if let Some(reason) = refusal.filter(|refusal| **refusal != Refusal::NotReady)
+            && now_ms.abs_diff(*warned_ms) >= SWEEP_INTERVAL_MS
         {
             *warned_ms = now_ms;
             let from = sender.address.map(tracing::field::display);
@@ -65,23 +66,24 @@ impl Senders {
         if self.recent.len() < SENDERS_MAX || self.recent.contains_key(&sender) {
             let seen = self.recent.entry(sender).or_default();
             seen.samples += counts.floats + counts.histograms;
-            (seen.form, seen.at_ms) = (form, now_ms);
+            seen.form = form;
+            seen.at_ms = now_ms;
             seen.status = refusal.map_or(204, Refusal::status);
             seen.error = refusal
-                .map(|own| (now_ms, own.clone()))
+                .map(|refusal| (now_ms, refusal.clone()))
                 .or(seen.error.take());
         }
     }
 
-    /// Returns the time.
+    /// Removes expired senders and errors if a sweep is due, and returns the current time.
     fn sweep(&mut self) -> i64 {
         let now_ms = clock::now_ms();
-        if now_ms.abs_diff(self.swept_ms) >= PAUSE_MS {
+        if now_ms.abs_diff(self.swept_ms) >= SWEEP_INTERVAL_MS {
             self.swept_ms = now_ms;
             self.recent.retain(|_, seen| {
                 seen.error
-                    .take_if(|(at_ms, _)| now_ms.abs_diff(*at_ms) > KEPT_MS);
-                now_ms.abs_diff(seen.at_ms) <= KEPT_MS
+                    .take_if(|(at_ms, _)| now_ms.abs_diff(*at_ms) > RETENTION_MS);
+                now_ms.abs_diff(seen.at_ms) <= RETENTION_MS
             });
         }
         now_ms
@@ -101,7 +103,8 @@ impl Senders {
         out.sample(&PUSH_INVALID_SAMPLES, &[], totals.invalid as f64);
     }
 
-    /// The totals, with the senders that fail and then the largest.
+    /// The totals and a list of senders in JSON: first those that fail, then those with the most
+    /// samples.
     pub(super) fn view(&mut self) -> Value {
         let now_ms = self.sweep();
         let mut all = Vec::from_iter(&self.recent);
@@ -115,7 +118,7 @@ impl Senders {
         });
         let rows = all.iter().take(SHOWN_MAX).map(|(sender, seen)| {
             let error =
-                |(at_ms, own): &(i64, Refusal)| json!({"atMs": at_ms, "text": own.to_string()});
+                |(at_ms, refusal): &(i64, Refusal)| json!({"atMs": at_ms, "text": refusal.to_string()});
             json!({
                 "address": sender.address,
                 "agent": sender.agent,

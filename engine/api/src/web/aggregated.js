@@ -1,8 +1,8 @@
-// Takes the aggregation rules of the cluster, and shows how many series each saves.
+// Shows how many series each aggregation rule of the cluster saves.
 
 import { ask, badge, count, fill, make, missing, pageLink, span, table } from "./dom.js";
 
-/** Results wait for running scrapes, whose timeouts are seldom longer than this. */
+/** A rule's output waits for running scrapes, whose timeouts are seldom longer than this. */
 const LAG_MS_MAX = 60_000;
 
 /** A section that is hidden while there is no rule. */
@@ -27,7 +27,7 @@ export function aggregatedSeries() {
   node.refresh = async () => {
     const view = await ask("/api/v1/cardinality/aggregated");
     node.hidden = view.rows.length === 0;
-    fill(notices, node.hidden ? null : missing(view, "these figures"));
+    fill(notices, node.hidden ? null : missing(view, "these stats"));
     rows.show(view.rows, (row) => `${row.endpoint}\n${row.fingerprint}`, "");
   };
   return node;

@@ -1,4 +1,4 @@
-// Takes the numbers of series in the cluster, and leads from a job to a metric, a label and its
+// Shows the series counts of the cluster, with links that drill down from a job to a metric, a label and its
 // values.
 
 import { aggregatedSeries } from "./aggregated.js";
@@ -13,7 +13,7 @@ const NAMES = {
 };
 const FILTERS = ["job", "target", "metric", "label"];
 const [ROWS, ROWS_MAX] = [25, 1000];
-/** Each answer is work for all nodes, so the page pauses for many times as long as it took. */
+/** Each request is work for all nodes, so the pause before a refresh is a multiple of its duration. */
 const [PAUSE_MS_MIN, PAUSE_FACTOR] = [10_000, 30];
 
 /** A link to this page. Parameters that are not set are left out. */
@@ -32,15 +32,15 @@ function grown(row) {
     : count(row.grown).replace("-", "−");
 }
 
-function rule({ rule: one }) {
-  return one && make("details", { class: "rule" },
-    make("summary", {}, `saves ${count(one.saves)}`),
-    make("p", {}, `Put this ${one.position} in the `, make("code", {}, one.section), " of ",
-      one.job ? ["job ", make("strong", {}, one.job)] : "each job that has these series", ":"),
-    make("pre", {}, one.yaml));
+function rule({ rule: suggestion }) {
+  return suggestion && make("details", { class: "rule" },
+    make("summary", {}, `saves ${count(suggestion.saves)}`),
+    make("p", {}, `Put this ${suggestion.position} in the `, make("code", {}, suggestion.section), " of ",
+      suggestion.job ? ["job ", make("strong", {}, suggestion.job)] : "each job that has these series", ":"),
+    make("pre", {}, suggestion.yaml));
 }
 
-/** The name of a row, as a link that narrows the question to it. */
+/** The name of a row, as a link that narrows the query to it. */
 function narrowed(row, { by, sort, ...asked }) {
   const kept = ["grown", "churned"].includes(sort) ? sort : null;
   switch (by) {
@@ -59,7 +59,7 @@ function narrowed(row, { by, sort, ...asked }) {
   }
 }
 
-/** The table of an answer. `asked` has the question's parameters. */
+/** The table of a response. `asked` has the request's parameters. */
 export function rowsTable(view, asked, onSort) {
   const sorts = (name) => onSort && name;
   const rows = table(`Series by ${view.by}`, [
@@ -76,7 +76,7 @@ export function rowsTable(view, asked, onSort) {
     { head: "Rule that drops it", class: "rules", show: rule },
   ].filter(Boolean), onSort);
   rows.update = (next) => {
-    // New figures would close a rule that is being read.
+    // Do not refresh while a suggested rule is expanded, because that would collapse it.
     if (rows.querySelector("[open]")) return;
     rows.show(next.rows.map((row) => ({ ...row, of: next.series })),
       (row) => row.key || row.name, "No series.");
@@ -104,7 +104,7 @@ export function changes(refreshNow) {
   const node = make("div", {}, notices, rows);
   node.refresh = async () => {
     const view = await ask(`/api/v1/cardinality?by=change&sort=${sort}&limit=5`);
-    fill(notices, missing(view, "these figures"));
+    fill(notices, missing(view, "these stats"));
     rows.show(view.rows, (row) => `${row.job}\n${row.name}`, `No metric has ${view.sort}.`);
     rows.markSorted(`-${view.sort}`);
   };
@@ -129,10 +129,10 @@ export function cardinality(main, refreshNow) {
       other({ stage: null }, "After the rules", asked.stage !== "before"),
       other({ stage: "before" }, "Before the rules", asked.stage === "before")));
   const [chosen, notices, list] = [make("p", { class: "chosen" }), make("div"), make("div")];
-  const figures = cards();
+  const stats = cards();
   let [limit, rows] = [ROWS, null];
   const again = () => {
-    rows?.querySelectorAll("[open]").forEach((one) => one.removeAttribute("open"));
+    rows?.querySelectorAll("[open]").forEach((details) => details.removeAttribute("open"));
     refreshNow();
   };
   const more = button("Show more", () => {
@@ -142,7 +142,7 @@ export function cardinality(main, refreshNow) {
   const legend = make("span", { class: "quiet" }, "In the last hour. Grown: how many more series "
     + "there are. Churned: how many have ended.");
   more.hidden = legend.hidden = true;
-  main.append(tabs, chosen, notices, figures, list, make("div", { class: "pager" }, more, legend));
+  main.append(tabs, chosen, notices, stats, list, make("div", { class: "pager" }, more, legend));
   const refused = main.appendChild(refusedSeries(asked));
   const aggregated = main.appendChild(aggregatedSeries());
   if (asked.metric || asked.job) {
@@ -181,11 +181,11 @@ export function cardinality(main, refreshNow) {
     }
     page.pause_ms = Math.max(PAUSE_MS_MIN, PAUSE_FACTOR * (performance.now() - began));
     showChosen(view.target);
-    fill(notices, missing(view, "these figures"), view.warnings.map((text) => notice(text)),
+    fill(notices, missing(view, "these stats"), view.warnings.map((text) => notice(text)),
       view.hiddenSeries > 0 ? notice(`${count(view.hiddenSeries)} series of stored configurations `
         + "are left out: only an administrator sees their names and labels.") : null);
     const nodes = view.nodes.length + view.missing.length;
-    figures.show([
+    stats.show([
       ["Series", count(view.series),
         view.stage === "before" ? `${count(view.logged)} after the rules` : "in the last scrapes"],
       view.by !== "target" && [NAMES[view.by][1], estimate(view.rowsInAll)],

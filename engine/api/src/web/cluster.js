@@ -1,4 +1,4 @@
-// Takes the members as this node knows them and shows their states, their shares and what moved.
+// Shows the cluster's members as this node knows them: their states, their shares and recent moves.
 
 import {
   ago, ask, badge, cards, compact, count, fill, link, make, notice, pageLink, percent,
@@ -22,69 +22,69 @@ function causes(text) {
 export function cluster(main) {
   let [now, allSamples] = [0, 0];
   const notices = make("div");
-  const figures = cards();
+  const stats = cards();
   const members = table("Members, as this node knows them", [
-    { head: "Node", class: "break", show: (one) => [address(one), one.isSelf ? " (this node)" : null,
-      make("div", { class: "quiet" }, [one.gossipAddress, one.zone && `zone ${one.zone}`,
-        one.software && `v${one.software}`].filter(Boolean).join(", "))] },
-    { head: "State", show: (one) => [badge(one.state, TONES[one.state]),
-      one.deadSinceMs == null ? null : make("small", { class: "quiet" },
-        ` ${ago(one.deadSinceMs, now)}, by ${one.accusedBy}`)] },
-    { head: "Share of samples", class: "nowrap", show: (one) =>
-      one.samplesPerSecond == null || allSamples === 0 ? "–" : [make("progress",
-        { max: allSamples, value: one.samplesPerSecond, "aria-label": `share of ${one.name}` }),
-      percent(one.samplesPerSecond / allSamples)] },
-    { head: "Targets", number: true, show: (one) => count(one.targets) },
-    { head: "Samples/s, last minute", number: true, show: (one) => compact(one.samplesPerSecond) },
-    { head: "Weight", number: true, show: (one) => one.weight },
+    { head: "Node", class: "break", show: (member) => [address(member), member.isSelf ? " (this node)" : null,
+      make("div", { class: "quiet" }, [member.gossipAddress, member.zone && `zone ${member.zone}`,
+        member.software && `v${member.software}`].filter(Boolean).join(", "))] },
+    { head: "State", show: (member) => [badge(member.state, TONES[member.state]),
+      member.deadSinceMs == null ? null : make("small", { class: "quiet" },
+        ` ${ago(member.deadSinceMs, now)}, by ${member.accusedBy}`)] },
+    { head: "Share of samples", class: "nowrap", show: (member) =>
+      member.samplesPerSecond == null || allSamples === 0 ? "–" : [make("progress",
+        { max: allSamples, value: member.samplesPerSecond, "aria-label": `share of ${member.name}` }),
+      percent(member.samplesPerSecond / allSamples)] },
+    { head: "Targets", number: true, show: (member) => count(member.targets) },
+    { head: "Samples/s, last minute", number: true, show: (member) => compact(member.samplesPerSecond) },
+    { head: "Weight", number: true, show: (member) => member.weight },
     { head: "Next change", show: change },
-    { head: "Last seen", class: "nowrap", show: (one) => one.isSelf ? "–" : ago(one.lastContactMs, now) },
+    { head: "Last seen", class: "nowrap", show: (member) => member.isSelf ? "–" : ago(member.lastContactMs, now) },
     { head: "Clock", number: true, show: skew },
   ]);
   const fitness = table("How each node fares", [
-    { head: "Node", class: "break", show: (one) => one.name },
-    { head: "Fitness", show: (one) => one.isUnfit ? badge("unfit", "bad")
-      : one.problems.length > 0 ? badge("fit, see above", "warn") : badge("fit", "good") },
-    { head: "Lag", number: true, show: (one) => span(one.lagMs) },
-    { head: "Unsent", number: true, show: (one) => compact(one.backlogSamples) },
-    { head: "Targets down", number: true, show: (one) => count(one.targetsDown) },
-    { head: "Sends WAL of", class: "break", show: (one) => one.adoptedLogs.join(", ") || "–" },
+    { head: "Node", class: "break", show: (health) => health.name },
+    { head: "Fitness", show: (health) => health.isUnfit ? badge("unfit", "bad")
+      : health.problems.length > 0 ? badge("fit, see above", "warn") : badge("fit", "good") },
+    { head: "Lag", number: true, show: (health) => span(health.lagMs) },
+    { head: "Unsent", number: true, show: (health) => compact(health.backlogSamples) },
+    { head: "Targets down", number: true, show: (health) => count(health.targetsDown) },
+    { head: "Sends WAL of", class: "break", show: (health) => health.adoptedLogs.join(", ") || "–" },
   ]);
   const fitnessPart = make("div", {}, make("h2", {}, "Fitness"), fitness);
   const moves = table("Changes of the last hour", [
-    { head: "When", class: "nowrap", show: (one) => ago(one.atMs, now) },
-    { head: "What", show: (one) => causes(one.cause) },
-    { head: "Nodes", show: (one) => one.nodes.join(", ") },
-    { head: "Targets moved", number: true, show: (one) => count(one.targets) },
-    { head: "From → to", class: "break", show: (one) => one.flows.map((flow) =>
+    { head: "When", class: "nowrap", show: (move) => ago(move.atMs, now) },
+    { head: "What", show: (move) => causes(move.cause) },
+    { head: "Nodes", show: (move) => move.nodes.join(", ") },
+    { head: "Targets moved", number: true, show: (move) => count(move.targets) },
+    { head: "From → to", class: "break", show: (move) => move.flows.map((flow) =>
       `${flow.from || "nobody"} → ${flow.to || "nobody"}: ${count(flow.targets)}`).join("; ") },
   ]);
   const drift = make("div");
   const [finder, leaver] = [ownerForm(), whatIfForm()];
   const lastHour = graphs("all");
-  main.append(notices, figures, lastHour, make("h2", {}, "Members"), members,
+  main.append(notices, stats, lastHour, make("h2", {}, "Members"), members,
     make("p", { class: "quiet" }, "Load is levelled by samples, so a node with large targets has "
       + "fewer of them."), fitnessPart,
     make("h2", {}, "Who scrapes a target?"), finder,
     make("h2", {}, "What if a node leaves?"), leaver.node,
     make("h2", {}, "Moves of the last hour"), moves, drift);
 
-  function address(one) {
-    const isAddress = /^[A-Za-z0-9.\-:[\]]+$/.test(one.httpAddress);
-    return isAddress && !one.isSelf ? link(`${location.protocol}//${one.httpAddress}/cluster`, one.name) : one.name;
+  function address(member) {
+    const isAddress = /^[A-Za-z0-9.\-:[\]]+$/.test(member.httpAddress);
+    return isAddress && !member.isSelf ? link(`${location.protocol}//${member.httpAddress}/cluster`, member.name) : member.name;
   }
 
-  function change(one) {
-    if (!one.nextChange) return "–";
-    const { what, atMs, isAgreed } = one.nextChange;
+  function change(member) {
+    if (!member.nextChange) return "–";
+    const { what, atMs, isAgreed } = member.nextChange;
     return [`${causes(what) || "change"} ${ago(atMs, now)} `,
       badge(isAgreed ? "agreed" : "being agreed", isAgreed ? "good" : null)];
   }
 
-  function skew(one) {
-    if (one.clockSkewMs == null) return "–";
-    const text = span(one.clockSkewMs);
-    return Math.abs(one.clockSkewMs) > SKEW_MS_BAD ? badge(text, "warn") : text;
+  function skew(member) {
+    if (member.clockSkewMs == null) return "–";
+    const text = span(member.clockSkewMs);
+    return Math.abs(member.clockSkewMs) > SKEW_MS_BAD ? badge(text, "warn") : text;
   }
 
   function warnings(view) {
@@ -99,8 +99,8 @@ export function cluster(main) {
 
   function showDrift(view) {
     if (view.drift.length === 0) return fill(drift);
-    fill(drift, make("h2", {}, "Jobs whose settings differ"), view.drift.map((one) =>
-      make("p", {}, make("strong", {}, one.job), one.versions.map((version) => make("span", {},
+    fill(drift, make("h2", {}, "Jobs whose settings differ"), view.drift.map((drifted) =>
+      make("p", {}, make("strong", {}, drifted.job), drifted.versions.map((version) => make("span", {},
         make("br"), badge(version.isInForce ? "in force" : "owns nothing",
           version.isInForce ? "good" : "bad"),
         ` ${version.configHash || "does not have it"}: ${version.nodes.join(", ")}`)))));
@@ -113,45 +113,45 @@ export function cluster(main) {
     now = view.nowMs;
     fill(notices, incidents.map(incidentNotice), warnings(view));
     fitnessPart.hidden = nodes.length === 0;
-    fitness.show(nodes, (one) => one.name, "No node answers.");
+    fitness.show(nodes, (health) => health.name, "No node answers.");
     // To the cluster, a node that has given up all targets looks as if it had left.
-    const unfit = new Set(nodes.filter((one) => one.isUnfit).map((one) => one.name));
-    for (const one of view.members) {
-      if (one.state === "terminating" && unfit.has(one.name)) one.state = "unfit";
+    const unfit = new Set(nodes.filter((health) => health.isUnfit).map((health) => health.name));
+    for (const member of view.members) {
+      if (member.state === "terminating" && unfit.has(member.name)) member.state = "unfit";
     }
-    const alive = view.members.filter((one) => !["dead", "terminating"].includes(one.state));
-    const rates = view.members.map((one) => one.samplesPerSecond).filter((one) => one != null);
-    allSamples = rates.reduce((sum, one) => sum + one, 0);
-    figures.show([
+    const alive = view.members.filter((member) => !["dead", "terminating"].includes(member.state));
+    const rates = view.members.map((member) => member.samplesPerSecond).filter((rate) => rate != null);
+    allSamples = rates.reduce((sum, rate) => sum + rate, 0);
+    stats.show([
       ["Members", count(alive.length), view.minimumSize > 0
         ? `${view.minimumSize} wanted` : `${view.members.length - alive.length} gone`],
       ["Targets", count(view.targets), `${count(view.targetsUnscraped)} unscraped`
-        + (view.targetsRefused ? `, ${count(view.targetsRefused)} for lack of room` : "")],
-      ["Targets moved", count(view.moves.reduce((sum, one) => sum + one.targets, 0)),
+        + (view.targetsRefused ? `, ${count(view.targetsRefused)} for lack of capacity` : "")],
+      ["Targets moved", count(view.moves.reduce((sum, move) => sum + move.targets, 0)),
         "in the last hour"],
       ["Cluster", view.name || "unnamed",
-        view.foundedMs == null ? null : `founded ${ago(view.foundedMs, now)}`],
+        view.foundedMs == null ? null : `bootstrapped ${ago(view.foundedMs, now)}`],
     ]);
-    members.show(view.members, (one) => one.name, "Nobody.");
-    moves.show(view.moves, (one) => one.atMs, "Nothing moved.");
+    members.show(view.members, (member) => member.name, "Nobody.");
+    moves.show(view.moves, (move) => move.atMs, "Nothing moved.");
     showDrift(view);
-    leaver.choices(view.members.filter((one) => one.ringShare > 0).map((one) => one.name));
+    leaver.choices(view.members.filter((member) => member.ringShare > 0).map((member) => member.name));
     return view.thisNode;
   }
   return { refresh, pause_ms: 2000 };
 }
 
-/** One cause, what it does to all nodes, and what to do about it. */
+/** A notice for one incident: its cause, its effect on the nodes, and what to do about it. */
 export function incidentNotice({ title, details, advice, runbook, isWarning }) {
   return notice([make("strong", {}, title), prose(`\n${details.join("\n")}\n${advice} `),
     make("a", { href: `runbooks#${runbook}` }, "Runbook")], !isWarning);
 }
 
-/** Runs a question of the reader's and shows its answer, or why there is none. */
-async function answered(place, question) {
+/** Runs a request that the user has submitted, and shows its result or its error in `place`. */
+async function showResult(place, request) {
   fill(place, make("p", { class: "quiet" }, "…"));
   try {
-    fill(place, await question());
+    fill(place, await request());
   } catch (error) {
     fill(place, notice(error.message, true));
   }
@@ -160,50 +160,50 @@ async function answered(place, question) {
 function ownerForm() {
   const input = make("input", { type: "search", autocomplete: "off",
     placeholder: "URL, instance, key, or job=node,instance=10.0.0.1:9100" });
-  const answer = make("div", { "aria-live": "polite" });
+  const output = make("div", { "aria-live": "polite" });
   const form = make("form", {}, make("label", { class: "wide" }, "Target", input),
     make("button", {}, "Find"));
   form.addEventListener("submit", (event) => {
     event.preventDefault();
-    answered(answer, async () => {
+    showResult(output, async () => {
       const view = await ask(`/api/v1/cluster/owner?${new URLSearchParams({ target: input.value })}`);
       const list = table(`Targets that fit: ${count(view.matched)}`, [
-        { head: "Target", class: "break", show: (one) =>
-          pageLink("target", { target: one.key }, one.url) },
-        { head: "Job", show: (one) => one.job },
-        { head: "Owner", show: (one) => one.owner || badge("nobody", "bad") },
-        { head: "Since", class: "nowrap", show: (one) => one.sinceMs == null
+        { head: "Target", class: "break", show: (placement) =>
+          pageLink("target", { target: placement.key }, placement.url) },
+        { head: "Job", show: (placement) => placement.job },
+        { head: "Owner", show: (placement) => placement.owner || badge("nobody", "bad") },
+        { head: "Since", class: "nowrap", show: (placement) => placement.sinceMs == null
           ? "as long as is known"
-          : `${ago(one.sinceMs, view.nowMs)}, before: ${one.before || "nobody"}` },
-        { head: "Next", class: "nowrap", show: (one) => one.next
-          ? `${one.next.owner || "nobody"} ${ago(one.next.fromMs, view.nowMs)}` : "–" },
-        { head: "Why", class: "break", show: (one) => one.why },
+          : `${ago(placement.sinceMs, view.nowMs)}, before: ${placement.before || "nobody"}` },
+        { head: "Next", class: "nowrap", show: (placement) => placement.next
+          ? `${placement.next.owner || "nobody"} ${ago(placement.next.fromMs, view.nowMs)}` : "–" },
+        { head: "Why", class: "break", show: (placement) => placement.why },
       ]);
-      list.show(view.owners, (one) => one.key, "None.");
+      list.show(view.owners, (placement) => placement.key, "None.");
       return [make("p", {}, list.ariaLabel), list];
     });
   });
-  return make("div", {}, form, answer);
+  return make("div", {}, form, output);
 }
 
 function whatIfForm() {
   const select = make("select");
-  const answer = make("div", { "aria-live": "polite" });
+  const output = make("div", { "aria-live": "polite" });
   const button = make("button", {}, "Show");
   const form = make("form", {}, make("label", {}, "Node", select), button);
   form.addEventListener("submit", (event) => {
     event.preventDefault();
-    answered(answer, async () => {
+    showResult(output, async () => {
       const view = await ask(
         `/api/v1/cluster/what-if?${new URLSearchParams({ leave: select.value })}`);
       const list = table(`If ${view.leave} leaves, ${count(view.moved)} of ${count(view.targets)} `
         + `targets move and ${count(view.unowned)} are scraped by nobody.`, [
-        { head: "Node", show: (one) => one.name },
-        { head: "Targets now", number: true, show: (one) => count(one.before) },
-        { head: "Then", number: true, show: (one) => count(one.after) },
-        { head: "Difference", number: true, show: (one) => count(one.after - one.before) },
+        { head: "Node", show: (member) => member.name },
+        { head: "Targets now", number: true, show: (member) => count(member.before) },
+        { head: "Then", number: true, show: (member) => count(member.after) },
+        { head: "Difference", number: true, show: (member) => count(member.after - member.before) },
       ]);
-      list.show(view.nodes, (one) => one.name, "None.");
+      list.show(view.nodes, (member) => member.name, "None.");
       return [make("p", {}, list.ariaLabel), list];
     });
   });
@@ -213,5 +213,5 @@ function whatIfForm() {
     if (names.includes(selected)) select.value = selected;
     button.disabled = names.length === 0;
   }
-  return { node: make("div", {}, form, answer), choices };
+  return { node: make("div", {}, form, output), choices };
 }

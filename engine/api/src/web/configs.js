@@ -1,4 +1,4 @@
-// Takes the stored configurations and shows where each runs, at which revision, and its errors.
+// Shows where each stored configuration runs, at which revision, and its errors.
 
 import { ago, ask, badge, cards, count, fill, make, notice, pageLink, span, table } from "./dom.js";
 
@@ -6,11 +6,11 @@ const LIMIT = 100;
 
 export function configs(main, refreshNow) {
   let now = 0;
-  // The last names of the pages before this one.
+  // The last configuration name on each earlier page, for paging back.
   let pages = [];
   let next = null;
   const notices = make("div");
-  const figures = cards();
+  const stats = cards();
   const search = make("input", { type: "search", autocomplete: "off",
     placeholder: "part of a name or of an owner" });
   search.value = new URLSearchParams(location.search).get("search") || "";
@@ -20,44 +20,44 @@ export function configs(main, refreshNow) {
   const on = make("button", { type: "button" }, "Next ›");
   const login = tokenForm(refreshNow);
   const list = table("Stored configurations", [
-    { head: "Name", show: (one) => one.name },
+    { head: "Name", show: (item) => item.name },
     { head: "Status", show: state },
-    { head: "Targets", class: "nowrap", show: (one) => one.status?.targets > 0
-      ? pageLink("targets", { config: one.name },
-        `${count(one.status.up)} of ${count(one.status.targets)} up`) : "none" },
-    { head: "Lag", number: true, show: (one) => one.status ? span(one.status.lag_ms) : "–" },
+    { head: "Targets", class: "nowrap", show: (item) => item.status?.targets > 0
+      ? pageLink("targets", { config: item.name },
+        `${count(item.status.up)} of ${count(item.status.targets)} up`) : "none" },
+    { head: "Lag", number: true, show: (item) => item.status ? span(item.status.lag_ms) : "–" },
     { head: "Owners", show: owners },
     { head: "Applied", show: applied },
-    { head: "Changed", show: (one) => [ago(one.changed_ms || null, now),
-      make("div", { class: "quiet" }, `revision ${one.revision} by ${one.changed_by || "unknown"}`,
-        one.managed_by && `, managed by ${one.managed_by}`)] },
-    { head: "Error", class: "error", show: (one) =>
-      [...(one.status?.refusals || []), one.status?.receiver_error, one.status?.last_error]
+    { head: "Changed", show: (item) => [ago(item.changed_ms || null, now),
+      make("div", { class: "quiet" }, `revision ${item.revision} by ${item.changed_by || "unknown"}`,
+        item.managed_by && `, managed by ${item.managed_by}`)] },
+    { head: "Error", class: "error", show: (item) =>
+      [...(item.status?.refusals || []), item.status?.receiver_error, item.status?.last_error]
         .filter(Boolean).join("; ") },
   ]);
-  const content = make("div", { hidden: true }, figures, form,
+  const content = make("div", { hidden: true }, stats, form,
     make("div", { class: "pager" }, back, on, shown), list);
   main.append(login, notices, content);
 
-  function state(one) {
-    if (!one.status) return badge("not taken over yet");
-    if (one.status.refusals.length > 0) {
-      return badge(one.status.is_running ? "refused by some" : "refused", "bad");
+  function state(item) {
+    if (!item.status) return badge("not taken over yet");
+    if (item.status.refusals.length > 0) {
+      return badge(item.status.is_running ? "refused by some" : "refused", "bad");
     }
-    return [one.status.receiver_error ? badge("sending fails", "bad")
-      : badge("running", one.status.down > 0 ? "warn" : "good"),
-      make("div", { class: "quiet" }, `started ${ago(one.status.since_ms, now)}`)];
+    return [item.status.receiver_error ? badge("sending fails", "bad")
+      : badge("running", item.status.down > 0 ? "warn" : "good"),
+      make("div", { class: "quiet" }, `started ${ago(item.status.since_ms, now)}`)];
   }
 
-  function owners(one) {
-    const nodes = Object.entries(one.status?.owners || {});
+  function owners(item) {
+    const nodes = Object.entries(item.status?.owners || {});
     return nodes.map(([node, targets]) => `${node}: ${count(targets)}`).join(", ") || "–";
   }
 
   /** Nodes that have this revision are counted, others are named. */
-  function applied(one) {
-    const nodes = Object.entries(one.status?.applied || {});
-    const behind = nodes.filter(([, has]) => has.revision !== one.revision);
+  function applied(item) {
+    const nodes = Object.entries(item.status?.applied || {});
+    const behind = nodes.filter(([, has]) => has.revision !== item.revision);
     const text = `${nodes.length - behind.length} of ${nodes.length} nodes`;
     return [text, ...behind.map(([node, has]) => make("small", { class: "quiet" },
       make("br"), `${node}: ${has.revision ?? "none"}${has.error ? `, ${has.error}` : ""}`))];
@@ -108,23 +108,23 @@ export function configs(main, refreshNow) {
     now = Date.now();
     next = view.next ?? null;
     const items = view.items;
-    const refused = items.filter((one) => one.status?.refusals.length > 0).length;
-    figures.show([
+    const refused = items.filter((item) => item.status?.refusals.length > 0).length;
+    stats.show([
       ["Configurations", count(view.total), text ? "that fit" : "in the store"],
       ["Refused", count(refused), "on this page"],
-      ["Targets", count(items.reduce((sum, one) => sum + (one.status?.targets || 0), 0)),
+      ["Targets", count(items.reduce((sum, item) => sum + (item.status?.targets || 0), 0)),
         "on this page"],
       ["Revision", count(view.revision), "of the store"],
     ]);
     fill(notices, view.store_error
-      ? notice(`The store does not answer: ${view.store_error}. This is its last known state; `
+      ? notice(`The store does not respond: ${view.store_error}. This is its last known state; `
         + "running configurations are not affected.", true) : null);
     const first = items.length > 0 ? `${items[0].name} – ${items.at(-1).name}` : "none";
     fill(shown, pages.length > 0 || next != null ? first : null);
     back.disabled = pages.length === 0;
     on.disabled = next == null;
     back.hidden = on.hidden = back.disabled && on.disabled;
-    list.show(items, (one) => one.name, "No configuration fits.");
+    list.show(items, (item) => item.name, "No configuration fits.");
     return undefined;
   }
   return { refresh, pause_ms: 2000 };

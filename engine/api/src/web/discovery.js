@@ -1,4 +1,4 @@
-// Takes what discovery found and shows each source's state and what relabelling did to each target.
+// Shows the state of each discovery source, and what relabelling did to each target.
 
 import {
   ago, arrange, ask, badge, button, count, fill, labels, make, notice, pageLink, prose, table,
@@ -45,14 +45,14 @@ export function discovery(main, refreshNow) {
     monitors.show(objects);
     offer("job", summary.jobs.map((job) => job.name));
     const all = new Map(summary.jobs.map((job) => [job.name, { ...job, sources: [] }]));
-    // A source that defines jobs belongs to none.
+    // A source that defines jobs, such as kubernetes_monitors, belongs to no job itself.
     const others = { name: "", sources: [] };
-    for (const one of sources) {
-      const known = one.jobs.map((job) => all.get(job)).filter(Boolean);
-      for (const job of known.length > 0 ? known : [others]) job.sources.push(one);
+    for (const status of sources) {
+      const known = status.jobs.map((job) => all.get(job)).filter(Boolean);
+      for (const job of known.length > 0 ? known : [others]) job.sources.push(status);
     }
     if (others.sources.length > 0) all.set("", others);
-    const fails = (job) => job.invalid > 0 || job.sources.some((one) => one.lastError);
+    const fails = (job) => job.invalid > 0 || job.sources.some((status) => status.lastError);
     const chosen = [...all.values()].sort((a, b) => fails(b) - fails(a))
       .filter((job) => job.name === (parameters.get("job") || job.name));
     jobs.show(chosen.slice(0, JOBS_SHOWN), (job) => job.name, "No job is configured.");
@@ -71,7 +71,7 @@ export function discovery(main, refreshNow) {
     isCheap = performance.now() - started < CHEAP_MS;
     const shown = view.targets.length;
     pager.show(shown > 1 ? `${count(offset() + 1)}–${count(offset() + shown)}` : "", view.hasMore);
-    fill(list, shown > 0 ? view.targets.map((one) => explanation(one, shown === 1))
+    fill(list, shown > 0 ? view.targets.map((target) => explanation(target, shown === 1))
       : notice("Discovery has found no such target. Check the sources of its job."));
     return view.thisNode;
   }
@@ -81,11 +81,11 @@ export function discovery(main, refreshNow) {
 /** The objects of kubernetes_monitors, which the API sorts with the worst states first. */
 function monitorList() {
   const rows = table("Kubernetes monitors", [
-    { head: "Object", class: "break", show: (one) => one.name },
-    { head: "State", show: (one) => badge(one.state, MONITOR_TONES[one.state]) },
-    { head: "Reason and jobs", class: "break wide", show: (one) => [
-      one.reason ? make("div", {}, prose(one.reason)) : null,
-      ...one.jobs.map((job) => make("div", {}, pageLink("service-discovery", { job }, job)))] },
+    { head: "Object", class: "break", show: (monitor) => monitor.name },
+    { head: "State", show: (monitor) => badge(monitor.state, MONITOR_TONES[monitor.state]) },
+    { head: "Reason and jobs", class: "break wide", show: (monitor) => [
+      monitor.reason ? make("div", {}, prose(monitor.reason)) : null,
+      ...monitor.jobs.map((job) => make("div", {}, pageLink("service-discovery", { job }, job)))] },
   ]);
   const [node, heading] = [make("div"), make("h2", {}, "Kubernetes monitors")];
   let [objects, isWhole] = [[], false];
@@ -96,7 +96,7 @@ function monitorList() {
   node.show = (all) => {
     objects = all;
     const shown = isWhole ? all : all.slice(0, MONITORS_SHOWN);
-    rows.show(shown, (one) => one.name);
+    rows.show(shown, (monitor) => monitor.name);
     more.textContent = `Show all ${count(all.length)} objects`;
     arrange(node, all.length === 0 ? []
       : shown.length < all.length ? [heading, rows, more] : [heading, rows]);
@@ -104,31 +104,31 @@ function monitorList() {
   return node;
 }
 
-function source(one) {
-  const tone = { up: "good", failing: "bad" }[one.state];
-  return make("div", {}, badge(`${one.kind}: ${one.state}`, tone), ` ${one.description} `,
-    one.lastSuccess && make("small", { class: "quiet" },
-      `answered ${ago(Date.parse(one.lastSuccess), Date.now())}`),
-    one.lastError ? make("div", { class: "error" }, prose(one.lastError)) : null);
+function source(status) {
+  const tone = { up: "good", failing: "bad" }[status.state];
+  return make("div", {}, badge(`${status.kind}: ${status.state}`, tone), ` ${status.description} `,
+    status.lastSuccess && make("small", { class: "quiet" },
+      `answered ${ago(Date.parse(status.lastSuccess), Date.now())}`),
+    status.lastError ? make("div", { class: "error" }, prose(status.lastError)) : null);
 }
 
-function explanation(one, isOpen) {
+function explanation(target, isOpen) {
   // Targets of one host may differ only in their path, their parameters or their instance.
-  const { instance, __metrics_path__: path = "" } = one.labels ?? one.discoveredLabels;
-  const place = one.url || (one.address ? one.address + path : "no address");
+  const { instance, __metrics_path__: path = "" } = target.labels ?? target.discoveredLabels;
+  const place = target.url || (target.address ? target.address + path : "no address");
   const name = instance && !place.includes(instance) ? `${instance} (${place})` : place;
   const row = (head, ...content) => [make("dt", {}, head), make("dd", {}, ...content)];
   return make("details", { class: "explanation", open: isOpen },
     make("summary", {}, make("strong", {}, name), " ",
-      badge(one.state, TONES[one.state]), " ",
-      make("span", { class: "quiet" }, prose(`job ${one.job}: ${one.reason}`))),
+      badge(target.state, TONES[target.state]), " ",
+      make("span", { class: "quiet" }, prose(`job ${target.job}: ${target.reason}`))),
     make("dl", {},
-      row("Discovered", labels(one.discoveredLabels)),
-      one.steps?.flatMap((step, index) =>
+      row("Discovered", labels(target.discoveredLabels)),
+      target.steps?.flatMap((step, index) =>
         row(`Rule ${index + 1}`, make("code", {}, step.rule), effect(step)))
         ?? row("Rules", "Those of a stored configuration are shown only with "
           + "--config.enable-read-api, to those who may read it."),
-      one.url ? row("Result", make("div", {}, one.url), labels(one.labels)) : null));
+      target.url ? row("Result", make("div", {}, target.url), labels(target.labels)) : null));
 }
 
 /** What a rule has done to a target or a series. A step without `changes` hides its labels. */

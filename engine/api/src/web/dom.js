@@ -1,4 +1,4 @@
-// Takes values from the API and gives elements of the page. Text is never read as markup.
+// Helpers that turn values from the API into page elements. Text is never read as markup.
 
 /** Makes an element: attributes, then children; texts become text nodes, null is left out. */
 export function make(tag, attributes = {}, ...children) {
@@ -57,7 +57,7 @@ export function table(name, columns, onSort) {
   return node;
 }
 
-/** Makes these very elements the children, and keeps focus and selection if they already are. */
+/** Makes exactly these elements the children, and keeps focus and selection if they already are. */
 export function arrange(node, children) {
   const same = node.childNodes.length === children.length
     && children.every((child, index) => child === node.childNodes[index]);
@@ -79,7 +79,7 @@ function classOf(column) {
   return column.number ? "number" : column.class || null;
 }
 
-/** Figures under headings. */
+/** A row of cards, each with a heading and a value. */
 export function cards() {
   const node = make("dl", { class: "cards" });
   node.show = (list) => fill(node, list.map(([head, value, note]) => make("div", { class: "card" },
@@ -96,19 +96,19 @@ export function notice(text, isBad) {
     prose(text));
 }
 
-/** A message, in which what stands between backticks is code. Elements stay as they are. */
+/** A message in which text between backticks is shown as code. Elements stay as they are. */
 export function prose(text) {
   return typeof text !== "string" ? text : text.split(/`([^`\n]+)`/)
     .map((part, index) => index % 2 === 1 ? make("code", {}, part) : part);
 }
 
-/** One notice for each node whose part is not in an answer. */
+/** One notice for each node that did not contribute to a response. */
 export function missing(view, what) {
   return view.missing.map(({ node, reason }) =>
     notice(`Node ${node} is missing from ${what}: ${reason}.`, true));
 }
 
-/** A link, if the address is one of the web; else its text. */
+/** A link if the address is an http or https URL, and otherwise plain text. */
 export function link(address, text = address) {
   return /^https?:\/\/[^\s]+$/.test(address)
     ? make("a", { href: address, rel: "noreferrer noopener" }, text) : text;
@@ -162,14 +162,14 @@ export function span(ms) {
   return `${sign}${rest} s`;
 }
 
-/** How long before the node's `now` a time lies; what is to come is `in …`. */
+/** Formats a time relative to the node's `now`, as `… ago` or `in …`. */
 export function ago(ms, now) {
   if (ms == null) return "–";
   const age = now - ms;
   return age < -500 ? `in ${span(-age)}` : `${span(Math.max(0, age))} ago`;
 }
 
-/** Asks the API; an error carries what the answer says, and its status. */
+/** Sends a request to the API. A thrown error carries the response's message and status. */
 export async function ask(path, method = "GET", body = null) {
   const headers = { Accept: "application/json" };
   const token = sessionStorage.getItem("token");
@@ -177,12 +177,12 @@ export async function ask(path, method = "GET", body = null) {
   // Relative, as the pages may be served under a prefix.
   const response = await fetch(`.${path}`, { headers, method, body });
   const text = await response.text();
-  let answer = null;
-  try { answer = JSON.parse(text); } catch { /* Not every error is JSON. */ }
-  if (!response.ok || answer?.status !== "success") {
-    const words = answer?.error || answer?.data?.error || text.trim();
+  let envelope = null;
+  try { envelope = JSON.parse(text); } catch { /* Not every error is JSON. */ }
+  if (!response.ok || envelope?.status !== "success") {
+    const words = envelope?.error || envelope?.data?.error || text.trim();
     throw Object.assign(new Error(words || `status ${response.status}`),
       { status: response.status });
   }
-  return answer.data;
+  return envelope.data;
 }

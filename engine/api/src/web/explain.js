@@ -1,4 +1,4 @@
-// Takes a selector and shows its series rule by rule; takes edited rules and shows their effect.
+// Traces the series that match a selector rule by rule, and shows the effect of edited rules.
 
 import { effect } from "./discovery.js";
 import { ask, badge, button, count, fill, labels, make, notice, pageLink, prose } from "./dom.js";
@@ -29,7 +29,7 @@ export function explain(main) {
     make("details", { class: "trial", open: parameters.has("job") && !parameters.has("match") },
       make("summary", {}, "Try other rules, without applying them"), hint, editors), result);
 
-  /** Asks the API. Of several questions, only the answer to the last is shown. */
+  /** Asks the API. Of several overlapping requests, only the response to the last is shown. */
   let asked = 0;
   async function run(route, rules, show) {
     for (const field of [match, job]) {
@@ -85,7 +85,7 @@ export function explain(main) {
 }
 
 const row = (head, ...content) => [make("dt", {}, head), make("dd", {}, ...content)];
-const state = (one) => badge(one.state, TONES[one.state]);
+const state = (result) => badge(result.state, TONES[result.state]);
 
 function rules(steps, what) {
   return steps.flatMap((step, index) =>
@@ -100,7 +100,7 @@ function seriesFound(view) {
     make("h2", { class: "title" }, pageLink("target", { target: target.key }, target.url)),
     make("p", { class: "quiet" }, `Job ${target.job}, scraped by ${target.owner}`),
     ...target.notes.map((text) => notice(text)),
-    ...target.series.map((one) => series(one, isOnly)),
+    ...target.series.map((traced) => series(traced, isOnly)),
   ])];
 }
 
@@ -109,16 +109,16 @@ function selector({ __name__: name = "", ...others }) {
   return `${name}{${pairs.join(", ")}}`;
 }
 
-function series(one, isOpen) {
-  const own = one.endpoints.filter((endpoint) => endpoint.state !== "elsewhere");
-  const worst = own.find((endpoint) => endpoint.state !== "sent") ?? own[0] ?? one;
-  const name = selector(one.steps[0]?.changes ? one.input : one.labels ?? one.input);
+function series(traced, isOpen) {
+  const own = traced.endpoints.filter((endpoint) => endpoint.state !== "elsewhere");
+  const worst = own.find((endpoint) => endpoint.state !== "sent") ?? own[0] ?? traced;
+  const name = selector(traced.steps[0]?.changes ? traced.input : traced.labels ?? traced.input);
   return make("details", { class: "explanation", open: isOpen },
     make("summary", {}, make("code", {}, name), " ", state(worst), " ",
       worst.reason === worst.state ? null : make("span", { class: "quiet" }, prose(worst.reason))),
-    make("dl", {}, row("Scraped", labels(one.input)), rules(one.steps, "series"),
-      row("Job", state(one), " ", prose(one.reason)),
-      one.endpoints.flatMap((endpoint) => [
+    make("dl", {}, row("Scraped", labels(traced.input)), rules(traced.steps, "series"),
+      row("Job", state(traced), " ", prose(traced.reason)),
+      traced.endpoints.flatMap((endpoint) => [
         ...row("Endpoint", make("strong", {}, endpoint.url)),
         ...(endpoint.aggregation ?? []).flatMap((rule) => row("Aggregation", prose(rule.text),
           rule.results.map((result) => make("div", {}, make("code", {}, selector(result.labels)),
@@ -135,15 +135,15 @@ function targetsTried(view) {
     .map((name) => `${name} ${count(view.before[name])} → ${count(view.after[name])}`);
   const part = view.checked < view.discovered
     ? ` There was no time for the other ${count(view.discovered - view.checked)}.` : "";
-  const outcome = (one) => [make("div", {}, state(one), " ", one.reason || one.url),
-    ...labels(one.labels ?? {})];
+  const outcome = (result) => [make("div", {}, state(result), " ", result.reason || result.url),
+    ...labels(result.labels ?? {})];
   return [
     make("p", { role: "status" }, `These rules change ${count(view.changed)} of `
       + `${count(view.checked)} discovered targets${states.length > 0 ? ": " : ""}${states.join(", ")}.${part}`),
-    ...view.targets.map((one) => make("details", { class: "explanation", open: view.changed === 1 },
-      make("summary", {}, make("strong", {}, one.address || "no address"), " ", state(one.before),
-        " → ", state(one.after)),
-      make("dl", {}, row("Discovered", labels(one.discoveredLabels)), rules(one.steps, "target"),
-        row("Now", outcome(one.before)), row("Then", outcome(one.after))))),
+    ...view.targets.map((target) => make("details", { class: "explanation", open: view.changed === 1 },
+      make("summary", {}, make("strong", {}, target.address || "no address"), " ", state(target.before),
+        " → ", state(target.after)),
+      make("dl", {}, row("Discovered", labels(target.discoveredLabels)), rules(target.steps, "target"),
+        row("Now", outcome(target.before)), row("Then", outcome(target.after))))),
   ];
 }

@@ -1,4 +1,4 @@
-// Takes a search field, selections and page buttons, and keeps their values in the page's address.
+// Builds a search field, selections and page buttons, and keeps their values in the page's URL.
 
 import { button, fill, make } from "./dom.js";
 

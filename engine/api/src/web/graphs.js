@@ -1,11 +1,11 @@
-// Takes the figures of the last hour and draws each as a small graph.
+// Draws the stats of the last hour as small graphs.
 
 import { ago, arrange, ask, compact, fill, make, missing, size, span } from "./dom.js";
 
 const SVG = "http://www.w3.org/2000/svg";
 const [WIDTH, HEIGHT] = [240, 50];
 const HOUR_MS = 3_600_000;
-/** How long after its time a point is there. */
+/** How long after its timestamp a point becomes available. */
 const POINT_DELAY_MS = 500;
 /** A process that has just started gets an axis of this length. */
 const AXIS_MS_MIN = 300_000;
@@ -21,25 +21,25 @@ export function graphs(scope) {
     if (performance.now() < dueAt) return;
     const view = await ask(`/api/v1/history?scope=${scope}`);
     dueAt = performance.now() + view.stepMs - (view.nowMs - POINT_DELAY_MS) % view.stepMs;
-    const endpoints = new Set(view.points.flatMap((one) => one.lagsMs.map(([name]) => name)));
+    const endpoints = new Set(view.points.flatMap((point) => point.lagsMs.map(([name]) => name)));
     const all = [
-      ["Samples per second", compact, (one) => one.samplesPerSecond],
-      ["Series", compact, (one) => one.series],
-      ["Targets down", compact, (one) => one.targetsDown],
-      ["Resident memory", size, (one) => one.memoryBytes],
+      ["Samples per second", compact, (point) => point.samplesPerSecond],
+      ["Series", compact, (point) => point.series],
+      ["Targets down", compact, (point) => point.targetsDown],
+      ["Resident memory", size, (point) => point.memoryBytes],
       ...[...endpoints].sort().map((name) => [`Lag of ${name}`, span,
-        (one) => one.lagsMs.find(([other]) => other === name)?.[1]]),
+        (point) => point.lagsMs.find(([other]) => other === name)?.[1]]),
     ];
     known = new Map(all.map(([head, format, read]) => {
-      const one = known.get(head) || graph(head, format);
+      const chart = known.get(head) || graph(head, format);
       const points = view.points.map((point) => [point.atMs, read(point)]);
-      one.show(points.filter(([, value]) => value != null), view);
-      return [head, one];
+      chart.show(points.filter(([, value]) => value != null), view);
+      return [head, chart];
     }));
     arrange(list, [...known.values()]);
     fill(notices, missing(view, "these graphs"));
-    const late = view.nodes.filter((one) => one.sinceMs > view.points[0]?.atMs + 4 * view.stepMs);
-    fill(note, late.map((one) => `${one.name} counts from ${ago(one.sinceMs, view.nowMs)}. `));
+    const late = view.nodes.filter((member) => member.sinceMs > view.points[0]?.atMs + 4 * view.stepMs);
+    fill(note, late.map((member) => `${member.name} counts from ${ago(member.sinceMs, view.nowMs)}. `));
     note.hidden = late.length === 0;
   };
   return node;
@@ -75,16 +75,16 @@ function graph(head, format) {
     const minutes = Math.ceil((nowMs - (first?.atMs ?? nowMs)) / 60_000);
     const length = Math.min(HOUR_MS, Math.max(AXIS_MS_MIN, minutes * 60_000));
     [points, from, now] = [all, nowMs - length, nowMs];
-    const most = Math.max(0, ...points.map(([, one]) => one));
+    const most = Math.max(0, ...points.map(([, value]) => value));
     const x = (ms) => (WIDTH * (ms - from) / length).toFixed(1);
-    const y = (one) => (HEIGHT - 2 - (HEIGHT - 4) * one / (most || 1)).toFixed(1);
+    const y = (value) => (HEIGHT - 2 - (HEIGHT - 4) * value / (most || 1)).toFixed(1);
     // A missing point breaks the line.
     const parts = [];
     points.forEach((point, index) => {
       if (point[0] - points[index - 1]?.[0] <= stepMs) parts.at(-1).push(point);
       else parts.push([point]);
     });
-    const path = (part) => `M${[part[0], ...part].map(([ms, one]) => `${x(ms)} ${y(one)}`).join("L")}`;
+    const path = (part) => `M${[part[0], ...part].map(([ms, value]) => `${x(ms)} ${y(value)}`).join("L")}`;
     line.setAttribute("d", parts.map(path).join(""));
     area.setAttribute("d",
       parts.map((part) => `${path(part)}V${HEIGHT}H${x(part[0][0])}Z`).join(""));

@@ -1,4 +1,4 @@
-// Takes the address, builds its page and refreshes it while it is visible.
+// Builds the page that the URL names, and refreshes it while it is visible.
 
 import { cardinality } from "./cardinality.js";
 import { cluster } from "./cluster.js";
@@ -35,7 +35,7 @@ let isAsking = false;
 let isWanted = false;
 let failures = 0;
 
-/** Asks now, and again after the page's pause; at most one question is under way. */
+/** Refreshes now, and again after the page's pause. At most one refresh runs at a time. */
 async function refresh() {
   clearTimeout(timer);
   if (isAsking) {
@@ -50,7 +50,7 @@ async function refresh() {
     if (node) document.getElementById("node").textContent = node;
   } catch (error) {
     failures += 1;
-    say(false, `no answer: ${error.message}`);
+    say(false, `no response: ${error.message}`);
   }
   isAsking = false;
   const pause = isWanted ? 0 : page.pause_ms * Math.min(8, 2 ** failures);

@@ -1,4 +1,4 @@
-// Takes the figures of this process and shows them with everything that is going wrong.
+// Shows the stats of this process, and everything that is going wrong.
 
 import {
   ago, ask, badge, cards, compact, count, counted, fill, make, notice, pageLink, prose, span,
@@ -16,28 +16,28 @@ const DOWN_SHOWN = 10;
 
 export function overview(main, refreshNow) {
   const notices = make("div");
-  const figures = cards();
+  const stats = cards();
   const endpoints = table("Where samples are sent", [
-    { head: "Endpoint", class: "break", show: (one) =>
-      [one.name, one.name.includes(one.url) ? null : make("div", { class: "quiet" }, one.url)] },
-    { head: "Lag", number: true, show: (one) => lag(one.lagMs) },
-    { head: "Unsent", number: true, show: (one) => [compact(one.leftSamples), catchUp(one)] },
-    { head: "Sent", number: true, show: (one) => compact(one.sent) },
-    { head: "Refused", number: true, show: (one) => bad(one.failed) },
-    { head: "Retried", number: true, show: (one) => compact(one.retried) },
-    { head: "Status", show: (one) => status(one.lastAnswer) },
-    { head: "Last error", class: "error", show: (one) => lastError(one, now) },
+    { head: "Endpoint", class: "break", show: (endpoint) =>
+      [endpoint.name, endpoint.name.includes(endpoint.url) ? null : make("div", { class: "quiet" }, endpoint.url)] },
+    { head: "Lag", number: true, show: (endpoint) => lag(endpoint.lagMs) },
+    { head: "Unsent", number: true, show: (endpoint) => [compact(endpoint.leftSamples), catchUp(endpoint)] },
+    { head: "Sent", number: true, show: (endpoint) => compact(endpoint.sent) },
+    { head: "Refused", number: true, show: (endpoint) => bad(endpoint.failed) },
+    { head: "Retried", number: true, show: (endpoint) => compact(endpoint.retried) },
+    { head: "Status", show: (endpoint) => status(endpoint.lastAnswer) },
+    { head: "Last error", class: "error", show: (endpoint) => lastError(endpoint, now) },
   ]);
   const down = table("Targets whose last scrape failed, on any node", [
-    { head: "Target", class: "break", show: (one) => pageLink("target", { target: one.key }, one.url) },
-    { head: "Job", show: (one) => one.job },
-    { head: "Last scrape", class: "nowrap", show: (one) => ago(one.health?.lastScrapeMs, now) },
-    { head: "Error", class: "error", show: (one) => one.health?.lastError || "" },
+    { head: "Target", class: "break", show: (target) => pageLink("target", { target: target.key }, target.url) },
+    { head: "Job", show: (target) => target.job },
+    { head: "Last scrape", class: "nowrap", show: (target) => ago(target.health?.lastScrapeMs, now) },
+    { head: "Error", class: "error", show: (target) => target.health?.lastError || "" },
   ]);
   const refused = table("Series that a receiver refuses", [
-    { head: "Series", class: "break", show: (one) => one.series },
-    { head: "Answer", class: "error", show: (one) => one.answer },
-    { head: "Times", number: true, show: (one) => compact(one.times) },
+    { head: "Series", class: "break", show: (refusal) => refusal.series },
+    { head: "Response", class: "error", show: (refusal) => refusal.answer },
+    { head: "Times", number: true, show: (refusal) => compact(refusal.times) },
   ]);
   const refusals = make("div", {}, make("h2", {}, "Refused series"), refused);
   const moreDown = make("p");
@@ -46,7 +46,7 @@ export function overview(main, refreshNow) {
   const [routes, pushed] = [routing(), pushes()];
   const scope = make("p", { class: "quiet", hidden: true }, "Figures and remote write of this "
     + "node; the tables of series and targets cover the whole ", make("a", { href: "cluster" }, "cluster"), ".");
-  main.append(notices, scope, figures, lastHour, make("h2", {}, "Remote write"), endpoints, routes,
+  main.append(notices, scope, stats, lastHour, make("h2", {}, "Remote write"), endpoints, routes,
     pushed, refusals, leftOut, make("h2", {}, "Series that changed most in the last hour"), changed,
     make("h2", {}, "Targets that are down"), down, moreDown);
 
@@ -60,10 +60,10 @@ export function overview(main, refreshNow) {
     scope.hidden = nodes.length <= 1;
     now = view.nowMs;
     const failed = Object.entries(view.scrapes).filter(([result]) => result !== "ok");
-    const scrapes = Object.values(view.scrapes).reduce((sum, one) => sum + one, 0);
-    const failures = failed.reduce((sum, [, one]) => sum + one, 0);
+    const scrapes = Object.values(view.scrapes).reduce((sum, amount) => sum + amount, 0);
+    const failures = failed.reduce((sum, [, amount]) => sum + amount, 0);
     const own = nodes.find((node) => node.name === list.thisNode);
-    figures.show([
+    stats.show([
       ["Targets", count(view.targets), `${count(list.matched)} down${nodes.length > 1 ? " in the cluster" : ""}`],
       ["Samples", compact(view.samplesTotal), "since the start"],
       ["Scrapes", compact(scrapes), `${compact(failures)} failed`],
@@ -73,13 +73,13 @@ export function overview(main, refreshNow) {
       ["Running for", span(now - view.startedMs),
         `version ${view.version}, ${counted(view.shards, "shard")}`],
     ]);
-    endpoints.show(view.endpoints, (one) => one.name, "No remote_write is configured.");
-    const series = view.endpoints.flatMap((one) => one.refused);
+    endpoints.show(view.endpoints, (endpoint) => endpoint.name, "No remote_write is configured.");
+    const series = view.endpoints.flatMap((endpoint) => endpoint.refused);
     refusals.hidden = series.length === 0;
-    refused.show(series, (one) => one.series, "None.");
-    down.show(list.targets, (one) => one.key, "None.");
+    refused.show(series, (refusal) => refusal.series, "None.");
+    down.show(list.targets, (target) => target.key, "None.");
     fill(notices, reloadNotice(info), incidents.map(incidentNotice),
-    sources.some((one) => one.state === "failing") ? notice(["A source of targets is failing: see ",
+    sources.some((source) => source.state === "failing") ? notice(["A source of targets is failing: see ",
       pageLink("service-discovery", {}, "service discovery"), "."], true) : null,
     view.notDone.length > 0
       ? notice(`Parts of the configuration have no effect: ${view.notDone.join("; ")}.`)
@@ -100,19 +100,19 @@ function catchUp({ leftSeconds }) {
     leftSeconds === null ? "growing" : `sent in ${span(leftSeconds * 1000)}`);
 }
 
-function isError(answer) {
-  return answer.status < 200 || answer.status > 299;
+function isError(response) {
+  return response.status < 200 || response.status > 299;
 }
 
-function status(answer) {
-  return answer ? badge(answer.status || "no answer", isError(answer) ? "bad" : "good") : "–";
+function status(response) {
+  return response ? badge(response.status || "no response", isError(response) ? "bad" : "good") : "–";
 }
 
 function lastError({ lastAnswer, lastError: error }, now) {
   if (!error) return null;
   return isError(lastAnswer) ? `for ${span(now - lastAnswer.sinceMs)}: ${lastAnswer.text}`
     : make("span", { class: "quiet" },
-      prose(`${ago(error.atMs, now)}, ${error.status || "no answer"}: ${error.text}`));
+      prose(`${ago(error.atMs, now)}, ${error.status || "no response"}: ${error.text}`));
 }
 
 function bad(number) {

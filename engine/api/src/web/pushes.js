@@ -1,4 +1,4 @@
-// Takes the senders that push to this node, and shows them.
+// Shows the senders that push to this node.
 
 import { ago, ask, badge, compact, count, counted, fill, make, table } from "./dom.js";
 
@@ -6,13 +6,13 @@ import { ago, ask, badge, compact, count, counted, fill, make, table } from "./d
 export function pushes() {
   let now = 0;
   const senders = table("Senders that push to this node", [
-    { head: "Sender", class: "break", show: (one) =>
-      [one.address, make("div", { class: "quiet" }, one.agent)] },
-    { head: "Tenant", class: "break", show: (one) => one.tenant || "–" },
-    { head: "Protocol", class: "nowrap", show: (one) => one.protocol ?? "–" },
-    { head: "Samples", number: true, show: (one) => compact(one.samples) },
-    { head: "Last push", class: "nowrap", show: (one) => ago(one.atMs, now) },
-    { head: "Status", show: (one) => badge(one.status, one.status === 204 ? "good" : "bad") },
+    { head: "Sender", class: "break", show: (sender) =>
+      [sender.address, make("div", { class: "quiet" }, sender.agent)] },
+    { head: "Tenant", class: "break", show: (sender) => sender.tenant || "–" },
+    { head: "Protocol", class: "nowrap", show: (sender) => sender.protocol ?? "–" },
+    { head: "Samples", number: true, show: (sender) => compact(sender.samples) },
+    { head: "Last push", class: "nowrap", show: (sender) => ago(sender.atMs, now) },
+    { head: "Status", show: (sender) => badge(sender.status, sender.status === 204 ? "good" : "bad") },
     { head: "Last error", class: "error", show: ({ lastError: error, status }) => error
       && make("span", { class: status === 204 ? "quiet" : "" }, `${ago(error.atMs, now)}: ${error.text}`) },
   ]);
@@ -27,7 +27,7 @@ export function pushes() {
     fill(summary, `${compact(view.samples)} samples since the start. Lately `
       + `${counted(view.senderCount, "sender")} pushed ${count(view.series)} series.`,
     view.senderCount > view.senders.length ? " Those that fail and the largest are shown." : null);
-    senders.show(view.senders, (one) => [one.address, one.agent, one.tenant].join("\n"),
+    senders.show(view.senders, (sender) => [sender.address, sender.agent, sender.tenant].join("\n"),
       "Nothing was pushed in the last 15 minutes.");
   };
   return node;

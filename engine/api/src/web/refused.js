@@ -1,4 +1,4 @@
-// Takes the series that limits leave out, and leads to their metric and their largest target.
+// Shows the series that limits leave out, with links to their metric and their largest target.
 
 import { ask, count, make, pageLink, table } from "./dom.js";
 

@@ -1,4 +1,4 @@
-// Takes the state of tenants, spreading, rate limits, fresh_first, replicas and OTLP, and shows it.
+// Shows the state of tenants, spreading, rate limits, fresh_first, replicas and OTLP.
 
 import { ask, badge, compact, count, counted, make, span, table } from "./dom.js";
 
@@ -7,19 +7,19 @@ const CAUSES = {
   too_many_tenants: "beyond max_tenants",
 };
 
-/** A section that is hidden unless an endpoint has one of these. */
+/** A section that is hidden unless an endpoint uses one of these features. */
 export function routing() {
   const endpoints = table("How samples are routed", [
-    { head: "Endpoint", class: "break", show: (one) => one.name },
-    { head: "Routing", show: (one) => facts(one).map((fact) => make("div", {}, fact)) },
+    { head: "Endpoint", class: "break", show: (endpoint) => endpoint.name },
+    { head: "Routing", show: (endpoint) => facts(endpoint).map((fact) => make("div", {}, fact)) },
   ]);
   const late = table("Tenants that do not keep up", [
-    { head: "Tenant", class: "break", show: (one) => one.id },
-    { head: "Endpoint", class: "break", show: (one) => one.name },
-    { head: "Lag", number: true, show: (one) => span(one.lagMs) },
-    { head: "Status", show: (one) => one.status === null ? "–"
-      : badge(one.status || "no answer", one.status >= 200 && one.status < 300 ? "good" : "bad") },
-    { head: "Answer", class: "error", show: (one) => one.text },
+    { head: "Tenant", class: "break", show: (tenant) => tenant.id },
+    { head: "Endpoint", class: "break", show: (tenant) => tenant.name },
+    { head: "Lag", number: true, show: (tenant) => span(tenant.lagMs) },
+    { head: "Status", show: (tenant) => tenant.status === null ? "–"
+      : badge(tenant.status || "no response", tenant.status >= 200 && tenant.status < 300 ? "good" : "bad") },
+    { head: "Response", class: "error", show: (tenant) => tenant.text },
   ]);
   const tenants = make("div", {}, make("h2", {}, "Tenants that do not keep up"), late);
   const node = make("div", { hidden: true, id: "routing" },
@@ -27,11 +27,11 @@ export function routing() {
   node.refresh = async () => {
     const view = await ask("/api/v1/routing");
     const rows = view.endpoints.flatMap(({ name, tenants: own }) =>
-      (own?.late ?? []).map((one) => ({ name, ...one })));
+      (own?.late ?? []).map((tenant) => ({ name, ...tenant })));
     node.hidden = view.endpoints.length === 0;
     tenants.hidden = rows.length === 0;
-    endpoints.show(view.endpoints, (one) => one.name, "");
-    late.show(rows, (one) => `${one.name}\n${one.id}`, "");
+    endpoints.show(view.endpoints, (endpoint) => endpoint.name, "");
+    late.show(rows, (tenant) => `${tenant.name}\n${tenant.id}`, "");
   };
   return node;
 }

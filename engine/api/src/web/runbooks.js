@@ -1,4 +1,4 @@
-// Takes the manual's runbooks, which use only a little of Markdown, and shows them.
+// Renders the manual's runbooks, which use only a small subset of Markdown.
 
 import { fill, make, prose } from "./dom.js";
 

@@ -1,4 +1,4 @@
-// Takes the status API and shows the configuration file in force and the command line flags.
+// Shows the current configuration file and the command line flags.
 
 import { ago, ask, fill, make, notice, table } from "./dom.js";
 

@@ -1,4 +1,4 @@
-// Takes what a target's owner knows of it, and fetches it on request.
+// Shows what a target's owner knows about it, and fetches the target on request.
 
 import { rowsTable } from "./cardinality.js";
 import {
@@ -16,14 +16,14 @@ export function target(main) {
   const given = new URLSearchParams(location.search).get("target") || "";
   const query = new URLSearchParams({ target: given });
   const [head, notices, errorBody, metrics, fetched] = [1, 2, 3, 4, 5].map(() => make("div"));
-  const figures = cards();
+  const stats = cards();
   const scrapes = table("The last scrapes", [
-    { head: "Scrape", show: (one) => ["last", "1 earlier", "2 earlier", "3 earlier"][one.age] },
-    { head: "Health", show: (one) => one.isUp ? badge("up", "good") : badge("down", "bad") },
-    { head: "Samples", number: true, show: (one) => rounded(one, one.samples) },
-    { head: "Series", number: true, show: (one) => rounded(one, one.series) },
-    { head: "Size", number: true, show: (one) => size(one.bytes) },
-    { head: "Took", number: true, show: (one) => span(one.durationS * 1000) },
+    { head: "Scrape", show: (scrape) => ["last", "1 earlier", "2 earlier", "3 earlier"][scrape.age] },
+    { head: "Health", show: (scrape) => scrape.isUp ? badge("up", "good") : badge("down", "bad") },
+    { head: "Samples", number: true, show: (scrape) => rounded(scrape, scrape.samples) },
+    { head: "Series", number: true, show: (scrape) => rounded(scrape, scrape.series) },
+    { head: "Size", number: true, show: (scrape) => size(scrape.bytes) },
+    { head: "Took", number: true, show: (scrape) => span(scrape.durationS * 1000) },
   ]);
   const [results, hint] = [make("p", { class: "results" }), make("span", { class: "quiet" })];
   const fetchButton = button("Fetch now", fetchNow);
@@ -31,7 +31,7 @@ export function target(main) {
     pageLink("cardinality", { by: "metric", target: given }, "All metrics"), " · ",
     pageLink("cardinality", { by: "label", target: given }, "Labels"), " · ",
     pageLink("cardinality", { by: "metric", target: given, stage: "before" }, "Before the rules"));
-  const known = make("div", { hidden: true }, figures, make("h2", {}, "Last scrapes"), results,
+  const known = make("div", { hidden: true }, stats, make("h2", {}, "Last scrapes"), results,
     scrapes, make("h2", {}, "Metrics"), metrics, allMetrics, make("h2", {}, "Response"),
     make("div", { class: "pager" }, fetchButton, hint), fetched);
   fetched.setAttribute("aria-live", "polite");
@@ -42,11 +42,11 @@ export function target(main) {
     isFetching = fetchButton.disabled = true;
     fill(fetched, make("p", { class: "quiet" }, "…"));
     try {
-      const answer = await ask(`/api/v1/target/fetch?${query}`, "POST");
-      fill(fetched, answer.error && notice(answer.error, true),
-        make("p", { class: "quiet" }, `Took ${span(answer.durationS * 1000)}.`,
-          answer.isCut ? " Only the first MiB is shown." : answer.body ? "" : " There is no body."),
-        answer.body && bodyText(answer.body, "The response"));
+      const response = await ask(`/api/v1/target/fetch?${query}`, "POST");
+      fill(fetched, response.error && notice(response.error, true),
+        make("p", { class: "quiet" }, `Took ${span(response.durationS * 1000)}.`,
+          response.isCut ? " Only the first MiB is shown." : response.body ? "" : " There is no body."),
+        response.body && bodyText(response.body, "The response"));
     } catch (error) {
       fill(fetched, notice(error.message, true));
     }
@@ -91,7 +91,7 @@ export function target(main) {
     known.hidden = !last;
     if (!last) return view.thisNode;
     const [newest] = last.scrapes;
-    figures.show([
+    stats.show([
       ["Health", !newest ? badge("unknown") : last.results[0] ? badge("up", "good")
         : badge("down", "bad"), `scraped ${newest ? ago(last.lastScrapeMs, view.nowMs) : "never"}`],
       ["Job", pageLink("targets", { job: view.job }, view.job), `every ${span(view.intervalMs)}`],
@@ -103,15 +103,15 @@ export function target(main) {
     fill(results, make("span", { "aria-hidden": "true" },
       last.results.toReversed().map((isUp) => make("i", { class: isUp ? "good" : "bad" }))),
     newest && `${failed} of the last ${last.results.length} failed`);
-    scrapes.show(last.scrapes.map((one, age) => ({ ...one, age, isUp: last.results[age] })),
-      (one) => one.age, "None yet.");
+    scrapes.show(last.scrapes.map((entry, age) => ({ ...entry, age, isUp: last.results[age] })),
+      (entry) => entry.age, "None yet.");
     const showsBodies = last.showsBodies && !view.isStored;
     fetchButton.disabled = !showsBodies || isFetching;
     fill(hint, view.isStored ? "The responses of a stored configuration are never shown."
       : showsBodies ? `${view.owner} fetches it, with the job's credentials.`
         : "Bodies may hold secrets. To see them, start this node and the owner with "
           + "--web.enable-bodies.");
-    // The time is set when a scrape begins, and the figures when it ends.
+    // The time is set when a scrape begins, and the stats when it ends.
     const scrape = JSON.stringify([last.lastScrapeMs, newest]);
     if (scrape !== shownScrape) await showDetails(view, showsBodies);
     shownScrape = scrape;
@@ -120,7 +120,7 @@ export function target(main) {
   return { refresh, pause_ms: 5000 };
 }
 
-/** Earlier scrapes are remembered with twelve binary digits. */
+/** The counts of earlier scrapes are stored with only twelve significant bits. */
 function rounded(scrape, number) {
   return `${scrape.isRounded && number >= 4096 ? "about " : ""}${count(number)}`;
 }

@@ -1,4 +1,4 @@
-// Takes the targets of all nodes and shows them grouped by job, those that are down first.
+// Shows the targets of all nodes grouped by job, those that are down first.
 
 import {
   ago, arrange, ask, badge, button, count, counted, fill, labels, make, notice, pageLink, size,
@@ -23,22 +23,22 @@ export function targets(main, refreshNow) {
   let now = 0;
 
   const columns = [
-    { head: "Target", sort: "url", show: (one) => [
-      pageLink("target", { target: one.key }, one.url), make("div", {},
-      labels(one.labels), pageLink("service-discovery", { target: one.key }, "relabelling"))] },
-    { head: "Health", sort: "health", show: (one) =>
-      one.leftOut > 0 && one.health?.health === "up" ? badge("limited", "warn")
-        : badge(one.health?.health || "unknown", TONES[one.health?.health]) },
-    { head: "Owner", sort: "owner", show: (one) => [one.owner || badge("nobody", "bad"),
-      one.next && make("div", { class: "quiet" },
-        `→ ${one.next.owner || "nobody"} ${ago(one.next.fromMs, now)}`)] },
-    { head: "Last scrape", sort: "last_scrape", show: (one) => ago(one.health?.lastScrapeMs, now) },
-    { head: "Took", sort: "duration", number: true, show: (one) =>
-      one.health?.lastScrapeMs == null ? "–" : span(one.health.lastDurationS * 1000) },
-    { head: "Samples", sort: "samples", number: true, show: (one) => count(one.samples) },
-    { head: "Size", sort: "size", number: true, show: (one) => size(one.bytes) },
-    { head: "Error", class: "error", show: (one) => one.whyUnowned || one.health?.lastError
-      || (one.leftOut > 0 && `A limit leaves ${count(one.leftOut)} series out.`) },
+    { head: "Target", sort: "url", show: (target) => [
+      pageLink("target", { target: target.key }, target.url), make("div", {},
+      labels(target.labels), pageLink("service-discovery", { target: target.key }, "relabelling"))] },
+    { head: "Health", sort: "health", show: (target) =>
+      target.leftOut > 0 && target.health?.health === "up" ? badge("limited", "warn")
+        : badge(target.health?.health || "unknown", TONES[target.health?.health]) },
+    { head: "Owner", sort: "owner", show: (target) => [target.owner || badge("nobody", "bad"),
+      target.next && make("div", { class: "quiet" },
+        `→ ${target.next.owner || "nobody"} ${ago(target.next.fromMs, now)}`)] },
+    { head: "Last scrape", sort: "last_scrape", show: (target) => ago(target.health?.lastScrapeMs, now) },
+    { head: "Took", sort: "duration", number: true, show: (target) =>
+      target.health?.lastScrapeMs == null ? "–" : span(target.health.lastDurationS * 1000) },
+    { head: "Samples", sort: "samples", number: true, show: (target) => count(target.samples) },
+    { head: "Size", sort: "size", number: true, show: (target) => size(target.bytes) },
+    { head: "Error", class: "error", show: (target) => target.whyUnowned || target.health?.lastError
+      || (target.leftOut > 0 && `A limit leaves ${count(target.leftOut)} series out.`) },
   ];
 
   function section(name) {
@@ -53,7 +53,7 @@ export function targets(main, refreshNow) {
     node.show = (job, members, isOnlyJob) => {
       const tone = job.down > 0 ? "bad" : job.up === job.targets ? "good" : "warn";
       fill(heading, name, " ", badge(`${count(job.up)} of ${count(job.targets)} up`, tone));
-      rows.show(members, (one) => one.key);
+      rows.show(members, (target) => target.key);
       rows.markSorted(sort());
       more.hidden = isOnlyJob || members.length === job.matched;
       fill(more, `Show all ${count(job.matched)}`);
@@ -64,10 +64,10 @@ export function targets(main, refreshNow) {
   let sections = new Map();
   function show(view) {
     const jobs = new Map(view.jobs.filter((job) => job.matched > 0).map((job) => [job.name, job]));
-    const names = [...new Set(view.targets.map((one) => one.job))];
+    const names = [...new Set(view.targets.map((target) => target.job))];
     sections = new Map(names.map((name) => [name, sections.get(name) || section(name)]));
     for (const [name, node] of sections) {
-      node.show(jobs.get(name), view.targets.filter((one) => one.job === name), jobs.size === 1);
+      node.show(jobs.get(name), view.targets.filter((target) => target.job === name), jobs.size === 1);
     }
     if (sections.size > 0) arrange(list, [...sections.values()]);
     else {
@@ -97,7 +97,7 @@ export function targets(main, refreshNow) {
     // If the filter has changed meanwhile, another request follows at once.
     if (String(parameters) !== asked) return view.thisNode;
     now = view.nowMs;
-    offer("job", view.jobs.map((one) => one.name));
+    offer("job", view.jobs.map((job) => job.name));
     show(view);
     if (offset() > 0 && view.targets.length === 0) set("offset", 0);
     // Each refresh collects the health of all targets.

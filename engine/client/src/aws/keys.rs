@@ -3,7 +3,7 @@
 use super::hosts::aws_host;
 use super::profile::Profiles;
 use super::signature::{self, Keys};
-use crate::tokens::issuer::{METADATA_SERVICE, Machine, element, form, unix_s};
+use crate::tokens::issuer::{CredentialSources, METADATA_SERVICE, element, form, unix_s};
 use crate::tokens::renewal::Lease;
 use crate::transport::Request;
 use ringscrape_model::cloud::SigV4;
@@ -12,7 +12,7 @@ use std::time::{Duration, SystemTime};
 
 /// The assumed lifetime of keys that do not expire. They are looked up again after half of this
 /// time.
-const STATIC_LIFE: Duration = Duration::from_secs(120);
+const STATIC_KEY_LIFETIME: Duration = Duration::from_secs(120);
 /// The credentials service of ECS.
 const CONTAINER_SERVICE: &str = "http://169.254.170.2";
 /// Timeout for an IMDSv2 session token. A container behind a network bridge never gets the
@@ -29,20 +29,20 @@ const KEY_NAMES: [&str; 3] = [
 const NO_REGION: &str = "no region: set `region`, or AWS_REGION";
 
 struct CredentialChain<'a> {
-    machine: &'a Machine,
+    sources: &'a CredentialSources,
     settings: &'a SigV4,
     profiles: Profiles,
     region: String,
 }
 
 pub(super) async fn find(
-    machine: &Machine,
+    sources: &CredentialSources,
     settings: &SigV4,
 ) -> Result<Lease<(Keys, String)>, String> {
-    let (profiles, profile, region) = configured(machine, settings).await;
+    let (profiles, profile, region) = configured(sources, settings).await;
     let region = region.ok_or(NO_REGION)?;
     let chain = CredentialChain {
-        machine,
+        sources,
         settings,
         profiles,
         region,
@@ -55,71 +55,77 @@ pub(super) async fn find(
     Ok(((keys, chain.region), life))
 }
 
-pub(super) async fn region(machine: &Machine, settings: &SigV4) -> Result<String, String> {
-    if let (_, _, Some(region)) = configured(machine, settings).await {
+pub(super) async fn region(
+    sources: &CredentialSources,
+    settings: &SigV4,
+) -> Result<String, String> {
+    if let (_, _, Some(region)) = configured(sources, settings).await {
         return Ok(region);
     }
     let asking = async {
-        let request = metadata_request(machine, "dynamic/instance-identity/document").await?;
-        machine.ask_metadata(request).await
+        let request = metadata_request(sources, "dynamic/instance-identity/document").await?;
+        sources.request_metadata(request).await
     };
     let document = tokio::time::timeout(2 * SESSION_TIMEOUT, asking)
         .await
-        .unwrap_or_else(|_| Err("no answer".to_owned()))
+        .unwrap_or_else(|_| Err("no response".to_owned()))
         .map_err(|cause| format!("{NO_REGION}; instance metadata: {cause}"))?;
     let document: serde_json::Value = document.parse().unwrap_or_default();
     Ok(document["region"].as_str().ok_or(NO_REGION)?.to_owned())
 }
 
-pub(super) async fn uses_fips(machine: &Machine, settings: &SigV4) -> bool {
-    let (profiles, profile, _) = configured(machine, settings).await;
+pub(super) async fn uses_fips(sources: &CredentialSources, settings: &SigV4) -> bool {
+    let (profiles, profile, _) = configured(sources, settings).await;
     let of_profile = || {
         profiles
             .value(&profile, "use_fips_endpoint")
             .map(str::to_owned)
     };
-    let value = machine
+    let value = sources
         .variable("AWS_USE_FIPS_ENDPOINT")
         .or_else(of_profile);
     settings.use_fips_sts_endpoint || value.is_some_and(|value| value.eq_ignore_ascii_case("true"))
 }
 
 /// Returns AWS's shared configuration files, the profile name and the region, if one is configured.
-async fn configured(machine: &Machine, settings: &SigV4) -> (Profiles, String, Option<String>) {
+async fn configured(
+    sources: &CredentialSources,
+    settings: &SigV4,
+) -> (Profiles, String, Option<String>) {
     let profiles = Profiles([
-        shared_file(machine, "AWS_SHARED_CREDENTIALS_FILE", "credentials").await,
-        shared_file(machine, "AWS_CONFIG_FILE", "config").await,
+        shared_file(sources, "AWS_SHARED_CREDENTIALS_FILE", "credentials").await,
+        shared_file(sources, "AWS_CONFIG_FILE", "config").await,
     ]);
     let profile = settings
         .profile
         .clone()
-        .or_else(|| machine.variable("AWS_PROFILE"));
+        .or_else(|| sources.variable("AWS_PROFILE"));
     let profile = profile.as_deref().unwrap_or("default");
     let region = settings
         .region
         .clone()
-        .or_else(|| machine.variable("AWS_REGION"))
-        .or_else(|| machine.variable("AWS_DEFAULT_REGION"))
+        .or_else(|| sources.variable("AWS_REGION"))
+        .or_else(|| sources.variable("AWS_DEFAULT_REGION"))
         .or_else(|| profiles.value(profile, "region").map(str::to_owned));
     (profiles, profile.to_owned(), region)
 }
 
 /// Builds a request to the instance metadata service, with an IMDSv2 token if one can be obtained.
-async fn metadata_request(machine: &Machine, path: &str) -> Result<Request, String> {
-    if machine
+async fn metadata_request(sources: &CredentialSources, path: &str) -> Result<Request, String> {
+    if sources
         .variable("AWS_EC2_METADATA_DISABLED")
         .is_some_and(|value| value.eq_ignore_ascii_case("true"))
     {
         return Err("AWS_EC2_METADATA_DISABLED is set".to_owned());
     }
-    let service = machine.base_url("AWS_EC2_METADATA_SERVICE_ENDPOINT", METADATA_SERVICE);
+    let service = sources.base_url("AWS_EC2_METADATA_SERVICE_ENDPOINT", METADATA_SERVICE);
     let mut opening = Request::get(&format!("{service}/latest/api/token"))?;
     opening.method = http::Method::PUT;
     opening.add("x-aws-ec2-metadata-token-ttl-seconds", "60", false)?;
     opening.add("content-length", "0", false)?;
     let mut request = Request::get(&format!("{service}/latest/{path}"))?;
     if let Ok(Ok(session)) =
-        tokio::time::timeout(SESSION_TIMEOUT, machine.ask_metadata(opening)).await
+        tokio::time::timeout(SESSION_TIMEOUT, sources.request_metadata(opening)).await
     {
         request.add("x-aws-ec2-metadata-token", session.trim(), true)?;
     }
@@ -127,12 +133,12 @@ async fn metadata_request(machine: &Machine, path: &str) -> Result<Request, Stri
 }
 
 /// Reads one of AWS's shared configuration files. An unreadable file counts as empty.
-async fn shared_file(machine: &Machine, variable: &str, name: &str) -> Secret {
-    let in_home = || Some(format!("{}/.aws/{name}", machine.variable("HOME")?));
-    let Some(path) = machine.variable(variable).or_else(in_home) else {
+async fn shared_file(sources: &CredentialSources, variable: &str, name: &str) -> Secret {
+    let in_home = || Some(format!("{}/.aws/{name}", sources.variable("HOME")?));
+    let Some(path) = sources.variable(variable).or_else(in_home) else {
         return Secret::default();
     };
-    let text = machine.files.read(variable, path.as_ref()).await;
+    let text = sources.files.read(variable, path.as_ref()).await;
     text.unwrap_or_default()
 }
 
@@ -146,20 +152,20 @@ impl CredentialChain<'_> {
                     secret,
                     session: None,
                 },
-                STATIC_LIFE,
+                STATIC_KEY_LIFETIME,
             ));
         }
         if self.settings.profile.is_none() {
             if let Some(keys) = self.environment_keys() {
-                return Ok((keys, STATIC_LIFE));
+                return Ok((keys, STATIC_KEY_LIFETIME));
             }
             if let Some(token) = self
-                .machine
+                .sources
                 .named_file("AWS_WEB_IDENTITY_TOKEN_FILE")
                 .await?
             {
                 let role = self
-                    .machine
+                    .sources
                     .variable("AWS_ROLE_ARN")
                     .ok_or("AWS_WEB_IDENTITY_TOKEN_FILE needs AWS_ROLE_ARN")?;
                 return self.web_identity_keys(&role, &token).await;
@@ -169,7 +175,7 @@ impl CredentialChain<'_> {
     }
 
     fn environment_keys(&self) -> Option<Keys> {
-        let values = KEY_NAMES.map(|name| self.machine.variable(name));
+        let values = KEY_NAMES.map(|name| self.sources.variable(name));
         Keys::of(values.each_ref().map(Option::as_deref))
     }
 
@@ -185,7 +191,7 @@ impl CredentialChain<'_> {
             if let Some(role) = value("role_arn") {
                 if let Some(path) = value("web_identity_token_file") {
                     let token = self
-                        .machine
+                        .sources
                         .files
                         .read("web_identity_token_file", path.as_ref())
                         .await?;
@@ -206,7 +212,7 @@ impl CredentialChain<'_> {
                 .environment_keys()
                 .filter(|_| value("credential_source") == Some("Environment"));
             if let Some(keys) = Keys::of(KEY_NAMES.map(value)).or(environment_keys) {
-                break (keys, STATIC_LIFE);
+                break (keys, STATIC_KEY_LIFETIME);
             }
             for key in ["credential_process", "sso_session", "sso_start_url"] {
                 if value(key).is_some() {
@@ -228,28 +234,28 @@ impl CredentialChain<'_> {
 
     /// Fetches the keys of the container (ECS, EKS Pod Identity), or else of the EC2 instance.
     async fn metadata_keys(&self) -> Result<Lease<Keys>, String> {
-        let machine = self.machine;
-        let relative = machine
+        let sources = self.sources;
+        let relative = sources
             .variable("AWS_CONTAINER_CREDENTIALS_RELATIVE_URI")
             .map(|path| format!("{CONTAINER_SERVICE}{path}"));
-        let url = relative.or_else(|| machine.variable("AWS_CONTAINER_CREDENTIALS_FULL_URI"));
+        let url = relative.or_else(|| sources.variable("AWS_CONTAINER_CREDENTIALS_FULL_URI"));
         let request = match url {
             Some(url) => self.container_request(&url).await?,
             None => self.instance_request().await?,
         };
-        let body = machine.ask_metadata(request).await?;
-        let answer: serde_json::Value = body.parse().unwrap_or_default();
+        let body = sources.request_metadata(request).await?;
+        let response: serde_json::Value = body.parse().unwrap_or_default();
         temporary_keys(
             ["AccessKeyId", "SecretAccessKey", "Token", "Expiration"]
-                .map(|name| answer[name].as_str()),
+                .map(|name| response[name].as_str()),
         )
     }
 
     async fn container_request(&self, url: &str) -> Result<Request, String> {
         const TOKEN: &str = "AWS_CONTAINER_AUTHORIZATION_TOKEN";
         let mut request = Request::get(url)?;
-        let in_file = self.machine.named_file(&format!("{TOKEN}_FILE")).await?;
-        if let Some(token) = in_file.or_else(|| self.machine.variable(TOKEN).map(Secret::new)) {
+        let in_file = self.sources.named_file(&format!("{TOKEN}_FILE")).await?;
+        if let Some(token) = in_file.or_else(|| self.sources.variable(TOKEN).map(Secret::new)) {
             request.add("authorization", token.expose(), true)?;
         }
         Ok(request)
@@ -257,9 +263,9 @@ impl CredentialChain<'_> {
 
     /// The request for the keys of the instance's role.
     async fn instance_request(&self) -> Result<Request, String> {
-        let machine = self.machine;
-        let mut request = metadata_request(machine, "meta-data/iam/security-credentials/").await?;
-        let roles = machine.ask_metadata(request.clone()).await?;
+        let sources = self.sources;
+        let mut request = metadata_request(sources, "meta-data/iam/security-credentials/").await?;
+        let roles = sources.request_metadata(request.clone()).await?;
         let role = roles.lines().next().ok_or("the instance has no role")?;
         request
             .url
@@ -272,7 +278,7 @@ impl CredentialChain<'_> {
             ("Action", "AssumeRoleWithWebIdentity"),
             ("WebIdentityToken", token.expose()),
         ];
-        self.ask_sts(role, &fields, None).await
+        self.call_sts(role, &fields, None).await
     }
 
     async fn assume(
@@ -283,22 +289,22 @@ impl CredentialChain<'_> {
     ) -> Result<Lease<Keys>, String> {
         let mut fields = vec![("Action", "AssumeRole"), ("DurationSeconds", "900")];
         fields.extend(external_id.map(|id| ("ExternalId", id)));
-        self.ask_sts(role, &fields, Some(keys)).await
+        self.call_sts(role, &fields, Some(keys)).await
     }
 
-    async fn ask_sts(
+    async fn call_sts(
         &self,
         role: &str,
         fields: &[(&str, &str)],
         keys: Option<&Keys>,
     ) -> Result<Lease<Keys>, String> {
-        let machine = self.machine;
-        let is_fips = uses_fips(machine, self.settings).await;
-        let url = machine
+        let sources = self.sources;
+        let is_fips = uses_fips(sources, self.settings).await;
+        let url = sources
             .variable("AWS_ENDPOINT_URL_STS")
-            .or_else(|| machine.variable("AWS_ENDPOINT_URL"))
+            .or_else(|| sources.variable("AWS_ENDPOINT_URL"))
             .unwrap_or_else(|| format!("https://{}/", aws_host("sts", &self.region, is_fips)));
-        let session = machine
+        let session = sources
             .variable("AWS_ROLE_SESSION_NAME")
             .unwrap_or_else(|| format!("ringscrape-{}", unix_s()));
         let common = [
@@ -310,8 +316,8 @@ impl CredentialChain<'_> {
         if let Some(keys) = keys {
             signature::sign(&mut request, keys, &self.region, "sts", SystemTime::now())?;
         }
-        let answer = machine
-            .ask(request)
+        let response = sources
+            .request_token(request)
             .await
             .map_err(|refusal| format!("cannot assume {role}: {}", String::from(refusal)))?;
         temporary_keys(
@@ -321,16 +327,16 @@ impl CredentialChain<'_> {
                 "SessionToken",
                 "Expiration",
             ]
-            .map(|name| element(&answer, name)),
+            .map(|name| element(&response, name)),
         )
     }
 }
 
 fn temporary_keys([id, secret, session, end]: [Option<&str>; 4]) -> Result<Lease<Keys>, String> {
-    let keys = Keys::of([id, secret, session]).ok_or("the answer has no keys")?;
+    let keys = Keys::of([id, secret, session]).ok_or("the response has no keys")?;
     let end = end
         .filter(|end| end.is_ascii())
         .and_then(|end| humantime::parse_rfc3339_weak(end).ok());
     let life = end.and_then(|end| end.duration_since(SystemTime::now()).ok());
-    Ok((keys, life.unwrap_or(STATIC_LIFE)))
+    Ok((keys, life.unwrap_or(STATIC_KEY_LIFETIME)))
 }

@@ -8,7 +8,7 @@ mod signature;
 pub use hosts::aws_host;
 
 use crate::Pending;
-use crate::tokens::issuer::Machine;
+use crate::tokens::issuer::CredentialSources;
 use crate::tokens::renewal::Renewal;
 use crate::transport::Request;
 use ringscrape_model::cloud::SigV4;
@@ -21,18 +21,18 @@ use std::time::SystemTime;
 /// Finds the AWS region: in the settings, the environment, the profile or the EC2 instance
 /// metadata, in that order.
 pub fn aws_region(settings: &SigV4, networks: Option<Arc<Networks>>) -> Pending<'_, String> {
-    Box::pin(async move { keys::region(&Machine::new(networks), settings).await })
+    Box::pin(async move { keys::region(&CredentialSources::new(networks), settings).await })
 }
 
 /// Whether the settings, the environment or the profile ask for FIPS endpoints.
 pub fn aws_uses_fips(settings: &SigV4, networks: Option<Arc<Networks>>) -> Pending<'_, bool> {
-    Box::pin(async move { Ok(keys::uses_fips(&Machine::new(networks), settings).await) })
+    Box::pin(async move { Ok(keys::uses_fips(&CredentialSources::new(networks), settings).await) })
 }
 
 /// Signs, but does not send, a request that asks STS who the machine is. Google takes that as proof
 /// of an identity at AWS. `url` may contain `{region}`.
 pub(crate) fn sign_for_google<'a>(
-    machine: &'a Machine,
+    sources: &'a CredentialSources,
     url: Option<&'a str>,
     audience: &'a str,
 ) -> Pending<'a, Request> {
@@ -46,8 +46,8 @@ pub(crate) fn sign_for_google<'a>(
             service_name: "sts".to_owned(),
             use_fips_sts_endpoint: false,
         };
-        settings.region = Some(keys::region(machine, &settings).await?);
-        let ((keys, region), _) = keys::find(machine, &settings).await?;
+        settings.region = Some(keys::region(sources, &settings).await?);
+        let ((keys, region), _) = keys::find(sources, &settings).await?;
         let mut request = Request::get(&match url {
             Some(url) => url.replace("{region}", &region),
             None => format!(
@@ -66,7 +66,7 @@ pub(crate) fn sign_for_google<'a>(
 #[derive(Debug)]
 pub(crate) struct Signer {
     settings: SigV4,
-    pub(crate) machine: Machine,
+    pub(crate) sources: CredentialSources,
     /// The current keys and the region.
     keys: Renewal<(Keys, String)>,
 }
@@ -75,7 +75,7 @@ impl Signer {
     pub(crate) fn new(settings: &SigV4, networks: Option<Arc<Networks>>) -> Self {
         Self {
             settings: settings.clone(),
-            machine: Machine::new(networks),
+            sources: CredentialSources::new(networks),
             keys: Renewal::default(),
         }
     }
@@ -85,7 +85,7 @@ impl Signer {
     }
 
     pub(crate) async fn sign(&self, request: &mut Request) -> Result<(), String> {
-        let finding = Box::pin(keys::find(&self.machine, &self.settings));
+        let finding = Box::pin(keys::find(&self.sources, &self.settings));
         let (keys, region) = self.keys.current(&Secret::default(), finding).await?;
         signature::sign(
             request,

@@ -7,7 +7,7 @@ use ringscrape_model::http_client::Secret;
 use std::time::SystemTime;
 
 /// Headers that are signed if present, in addition to `host` and `x-amz-*`.
-const SIGNED: [&str; 4] = [
+const SIGNED_HEADERS: [&str; 4] = [
     "content-encoding",
     "content-type",
     "x-goog-cloud-target-resource",
@@ -71,7 +71,8 @@ pub(super) fn sign(
             .as_ref()
             .to_vec();
     }
-    let (id, signature) = (keys.id.expose(), hex(&key));
+    let id = keys.id.expose();
+    let signature = hex(&key);
     let value = format!(
         "AWS4-HMAC-SHA256 Credential={id}/{credential}, SignedHeaders={names}, \
          Signature={signature}"
@@ -91,7 +92,7 @@ fn canonical(request: &Request) -> (String, String) {
     let query: Vec<_> = query.iter().map(|pair| pair.join("=")).collect();
     let mut fields = vec![["host".to_owned(), request.authority().to_owned()]];
     for name in request.headers.keys().map(http::HeaderName::as_str) {
-        if SIGNED.contains(&name) || name.starts_with("x-amz-") {
+        if SIGNED_HEADERS.contains(&name) || name.starts_with("x-amz-") {
             let values = request.headers.get_all(name).iter().map(|value| {
                 String::from_utf8_lossy(value.as_bytes())
                     .split_ascii_whitespace()
@@ -130,7 +131,8 @@ mod tests {
     #[test]
     fn the_signature_is_the_one_that_botocore_makes() {
         let mut request = Request::get("https://aps.test:8443//a%20b/write/?z=1&a=x%2Fy").unwrap();
-        (request.method, request.body) = (http::Method::POST, "body".into());
+        request.method = http::Method::POST;
+        request.body = "body".into();
         request
             .add("content-type", "application/x-protobuf", false)
             .unwrap();

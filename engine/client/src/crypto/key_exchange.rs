@@ -35,7 +35,8 @@ struct Exchange {
 impl Exchange {
     fn new() -> Result<Self, ErrorStack> {
         let group = EcGroup::from_curve_name(Nid::SECP521R1)?;
-        let (key, mut scratch) = (EcKey::generate(&group)?, BigNumContext::new()?);
+        let key = EcKey::generate(&group)?;
+        let mut scratch = BigNumContext::new()?;
         let form = PointConversionForm::UNCOMPRESSED;
         Ok(Self {
             public: key.public_key().to_bytes(&group, form, &mut scratch)?,

@@ -1,7 +1,7 @@
-//! Completes ring with the algorithms that Go's TLS client has too.
+//! Adds the algorithms that Go's TLS client supports and the `ring` crate does not.
 //!
-//! ring does all that it can, because it is faster. OpenSSL does P-521, ECDSA with SHA-512, and
-//! the verification of signatures by small RSA keys.
+//! `ring` is used wherever possible, because it is faster. OpenSSL handles P-521, ECDSA with
+//! SHA-512, and the verification of signatures by small RSA keys.
 
 mod key_exchange;
 pub(crate) mod private_key;
@@ -18,14 +18,15 @@ use std::sync::Arc;
 /// The cipher suites and key exchange groups that a client offers.
 pub(crate) fn client_provider() -> Arc<CryptoProvider> {
     let mut provider = ring::default_provider();
-    // It is the slowest group, so it comes last.
+    // P-521 is the slowest group, so it comes last.
     provider.kx_groups.push(&key_exchange::P521);
     Arc::new(provider)
 }
 
 /// Reads a public key, which fails unless `point` is on `curve`.
 fn key_at(curve: Nid, point: &[u8]) -> Result<PKey<Public>, ErrorStack> {
-    let (group, mut scratch) = (EcGroup::from_curve_name(curve)?, BigNumContext::new()?);
+    let group = EcGroup::from_curve_name(curve)?;
+    let mut scratch = BigNumContext::new()?;
     let point = EcPoint::from_bytes(&group, point, &mut scratch)?;
     let key = EcKey::from_public_key(&group, &point)?;
     key.check_key()?;

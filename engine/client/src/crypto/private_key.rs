@@ -40,7 +40,8 @@ pub(crate) fn load(key: &PrivateKeyDer<'_>) -> Result<Arc<dyn SigningKey>, KeyEr
 
 fn load_ecdsa(key: &PKey<Private>) -> Option<Arc<dyn SigningKey>> {
     let key = key.ec_key().ok()?;
-    // ring needs the public point, which Java's `keytool` leaves out. A key made of parts has it.
+    // ring needs the public point, which Java's `keytool` leaves out. Rebuilding the key from its
+    // components adds it.
     let whole = EcKey::from_private_components(key.group(), key.private_key(), key.public_key());
     let secret = PKey::from_ec_key(whole.ok()?).ok()?;
     if key.group().curve_name()? != Nid::SECP521R1 {

@@ -85,7 +85,7 @@ impl Algorithm {
 
 impl PublicKey<'_> {
     /// Whether ring supports keys of this kind and size.
-    pub(crate) fn is_in_ring(self) -> bool {
+    pub(crate) fn is_supported_by_ring(self) -> bool {
         match self.kind {
             KeyKind::Rsa { bits } => bits >= RING_RSA_BITS_MIN,
             kind => kind != KeyKind::P521,
@@ -93,8 +93,8 @@ impl PublicKey<'_> {
     }
 
     /// Whether `signature` is this key's signature of `message`.
-    pub(crate) fn signed(self, algorithm: Algorithm, message: &[u8], signature: &[u8]) -> bool {
-        if let Some(known) = in_ring(self.kind, algorithm) {
+    pub(crate) fn verifies(self, algorithm: Algorithm, message: &[u8], signature: &[u8]) -> bool {
+        if let Some(known) = ring_algorithm(self.kind, algorithm) {
             let key = UnparsedPublicKey::new(known, self.bytes);
             return key.verify(message, signature).is_ok();
         }
@@ -133,7 +133,10 @@ impl PublicKey<'_> {
     }
 }
 
-fn in_ring(key: KeyKind, algorithm: Algorithm) -> Option<&'static dyn VerificationAlgorithm> {
+fn ring_algorithm(
+    key: KeyKind,
+    algorithm: Algorithm,
+) -> Option<&'static dyn VerificationAlgorithm> {
     use {Algorithm::*, Hash::*, KeyKind::Rsa};
     Some(match (key, algorithm) {
         (Rsa { bits }, _) if bits < RING_RSA_BITS_MIN => return None,

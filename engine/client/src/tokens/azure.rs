@@ -2,7 +2,7 @@
 //!
 //! The environment variables are those of the Azure SDKs.
 
-use super::issuer::{METADATA_SERVICE, Machine, bearer, form};
+use super::issuer::{CredentialSources, METADATA_SERVICE, bearer, form};
 use super::jwt;
 use super::renewal::Lease;
 use crate::files::name_of;
@@ -19,46 +19,51 @@ const FEDERATED_VARIABLE: &str = "AZURE_FEDERATED_TOKEN_FILE";
 const FEDERATED_PATH: &str = "/var/run/secrets/azure/tokens/azure-identity-token";
 const ASSERTION_TYPE: &str = "urn:ietf:params:oauth:client-assertion-type:jwt-bearer";
 
-pub(super) async fn token(machine: &Machine, settings: &AzureAd) -> Result<Lease<Secret>, String> {
-    let answer = match &settings.identity {
-        AzureIdentity::Managed(client) => managed(machine, settings, client.as_deref()).await,
+pub(super) async fn token(
+    sources: &CredentialSources,
+    settings: &AzureAd,
+) -> Result<Lease<Secret>, String> {
+    let response = match &settings.identity {
+        AzureIdentity::Managed(client) => {
+            managed_identity_token(sources, settings, client.as_deref()).await
+        }
         AzureIdentity::Application {
             client_id,
             tenant_id,
             proof,
-        } => application(machine, settings, client_id, tenant_id, proof).await,
+        } => application_token(sources, settings, client_id, tenant_id, proof).await,
         AzureIdentity::Sdk(tenant) => {
             let tenant = tenant
                 .clone()
-                .or_else(|| machine.variable("AZURE_TENANT_ID"));
+                .or_else(|| sources.variable("AZURE_TENANT_ID"));
             match (
-                machine.variable("AZURE_CLIENT_ID"),
+                sources.variable("AZURE_CLIENT_ID"),
                 tenant,
-                proof_of_environment(machine),
+                proof_of_environment(sources),
             ) {
                 (Some(client), Some(tenant), Some(proof)) => {
-                    application(machine, settings, &client, &tenant, &proof).await
+                    application_token(sources, settings, &client, &tenant, &proof).await
                 }
-                (client, ..) => managed(machine, settings, client.as_deref()).await,
+                (client, ..) => managed_identity_token(sources, settings, client.as_deref()).await,
             }
         }
     };
-    bearer(&answer?)
+    bearer(&response?)
 }
 
-fn file_of(machine: &Machine, key: &'static str) -> Option<Source> {
-    machine.variable(key).map(|path| Source::File {
+fn file_of(sources: &CredentialSources, key: &'static str) -> Option<Source> {
+    sources.variable(key).map(|path| Source::File {
         key,
         path: path.into(),
     })
 }
 
-fn proof_of_environment(machine: &Machine) -> Option<AzureProof> {
-    if let Some(secret) = machine.variable("AZURE_CLIENT_SECRET") {
+fn proof_of_environment(sources: &CredentialSources) -> Option<AzureProof> {
+    if let Some(secret) = sources.variable("AZURE_CLIENT_SECRET") {
         return Some(AzureProof::Secret(Secret::new(secret)));
     }
-    if let Some(key) = file_of(machine, "AZURE_CLIENT_CERTIFICATE_PATH") {
-        let chain = machine.variable("AZURE_CLIENT_SEND_CERTIFICATE_CHAIN");
+    if let Some(key) = file_of(sources, "AZURE_CLIENT_CERTIFICATE_PATH") {
+        let chain = sources.variable("AZURE_CLIENT_SEND_CERTIFICATE_CHAIN");
         let send_chain = matches!(chain.as_deref(), Some("1" | "true"));
         return Some(AzureProof::Certificate {
             certificate: key.clone(),
@@ -66,19 +71,19 @@ fn proof_of_environment(machine: &Machine) -> Option<AzureProof> {
             send_chain,
         });
     }
-    file_of(machine, FEDERATED_VARIABLE).map(|file| AzureProof::Federated(Some(file)))
+    file_of(sources, FEDERATED_VARIABLE).map(|file| AzureProof::Federated(Some(file)))
 }
 
-async fn application(
-    machine: &Machine,
+async fn application_token(
+    sources: &CredentialSources,
     settings: &AzureAd,
     client: &str,
     tenant: &str,
     proof: &AzureProof,
 ) -> Result<String, String> {
-    let authority = machine.base_url("AZURE_AUTHORITY_HOST", settings.authority);
+    let authority = sources.base_url("AZURE_AUTHORITY_HOST", settings.authority);
     let url = format!("{authority}/{tenant}/oauth2/v2.0/token");
-    let text = proof_text(machine, client, &url, proof).await?;
+    let text = proof_text(sources, client, &url, proof).await?;
     let mut fields = vec![
         ("grant_type", "client_credentials"),
         ("client_id", client),
@@ -91,22 +96,22 @@ async fn application(
             ("client_assertion", text.expose()),
         ]),
     }
-    Ok(machine.ask(form(&url, &fields)?).await?)
+    Ok(sources.request_token(form(&url, &fields)?).await?)
 }
 
 /// Returns an application's client secret or client assertion. Reads files but contacts no server.
 pub(crate) async fn proof_text(
-    machine: &Machine,
+    sources: &CredentialSources,
     client: &str,
     url: &str,
     proof: &AzureProof,
 ) -> Result<Secret, String> {
-    let files = &machine.files;
+    let files = &sources.files;
     match proof {
         AzureProof::Secret(secret) => Ok(secret.clone()),
         AzureProof::Federated(file) => match file
             .clone()
-            .or_else(|| file_of(machine, FEDERATED_VARIABLE))
+            .or_else(|| file_of(sources, FEDERATED_VARIABLE))
         {
             Some(file) => files.text(&file).await,
             None => files.read("token_file_path", FEDERATED_PATH.as_ref()).await,
@@ -127,7 +132,7 @@ pub(crate) async fn proof_text(
             if *send_chain {
                 head["x5c"] = chain
                     .iter()
-                    .map(|one| BASE64_STANDARD.encode(one))
+                    .map(|der| BASE64_STANDARD.encode(der))
                     .collect();
             }
             let mut claims = jwt::claims(client, url)?;
@@ -137,13 +142,13 @@ pub(crate) async fn proof_text(
     }
 }
 
-async fn managed(
-    machine: &Machine,
+async fn managed_identity_token(
+    sources: &CredentialSources,
     settings: &AzureAd,
     client: Option<&str>,
 ) -> Result<String, String> {
     let [endpoint, secret, older] =
-        ["IDENTITY_ENDPOINT", "IDENTITY_HEADER", "MSI_ENDPOINT"].map(|name| machine.variable(name));
+        ["IDENTITY_ENDPOINT", "IDENTITY_HEADER", "MSI_ENDPOINT"].map(|name| sources.variable(name));
     let (mut request, version) = match (endpoint, secret, older) {
         // Azure App Service and Container Apps provide a token endpoint and a secret in environment
         // variables.
@@ -153,7 +158,7 @@ async fn managed(
             (request, "2019-08-01")
         }
         (None, _, None) => {
-            let service = machine.base_url("AZURE_POD_IDENTITY_AUTHORITY_HOST", METADATA_SERVICE);
+            let service = sources.base_url("AZURE_POD_IDENTITY_AUTHORITY_HOST", METADATA_SERVICE);
             let mut request = Request::get(&format!("{service}/metadata/identity/oauth2/token"))?;
             request.add("metadata", "true", false)?;
             (request, "2018-02-01")
@@ -172,5 +177,5 @@ async fn managed(
         .append_pair("api-version", version)
         .append_pair("resource", settings.scope.trim_end_matches("/.default"))
         .extend_pairs(client.map(|client| ("client_id", client)));
-    machine.ask_metadata(request).await
+    sources.request_metadata(request).await
 }

@@ -1,7 +1,7 @@
 //! Gets a Google access token for an `external_account` file, which names an identity that Google
 //! did not issue: <https://google.aip.dev/auth/4117>.
 
-use super::issuer::{Machine, bearer, form};
+use super::issuer::{CredentialSources, bearer, form};
 use super::renewal::Lease;
 use crate::Pending;
 use crate::basic_auth::basic;
@@ -20,10 +20,10 @@ const LIFE_DEFAULT_S: u64 = 3600;
 /// Signs a request with the machine's AWS keys, given its URL with `{region}`, if there is one, and
 /// the audience. It is passed in because the code for AWS itself depends on this module's parent.
 pub(crate) type SignForAws =
-    for<'a> fn(&'a Machine, Option<&'a str>, &'a str) -> Pending<'a, Request>;
+    for<'a> fn(&'a CredentialSources, Option<&'a str>, &'a str) -> Pending<'a, Request>;
 
 /// Where the token comes from that is exchanged for Google's.
-enum Origin {
+enum SubjectTokenSource {
     File(String),
     Url(Box<Request>),
     Aws,
@@ -34,7 +34,7 @@ pub(crate) struct ExternalAccount {
     /// The file's name for error messages.
     name: String,
     file: Value,
-    origin: Origin,
+    origin: SubjectTokenSource,
 }
 
 fn text(value: &Value) -> Option<&str> {
@@ -48,9 +48,9 @@ impl ExternalAccount {
         }
         let source = &file["credential_source"];
         let origin = if source["environment_id"] == "aws1" {
-            Origin::Aws
+            SubjectTokenSource::Aws
         } else if let Some(path) = text(&source["file"]) {
-            Origin::File(path.to_owned())
+            SubjectTokenSource::File(path.to_owned())
         } else if let Some(url) = text(&source["url"])
             && source["environment_id"].is_null()
         {
@@ -60,7 +60,7 @@ impl ExternalAccount {
                 let value = value.as_str().unwrap_or_default();
                 request.add(header, value, true).map_err(in_file)?;
             }
-            Origin::Url(Box::new(request))
+            SubjectTokenSource::Url(Box::new(request))
         } else {
             return Err(format!(
                 "{name}: `credential_source` must have `file`, `url` or the `environment_id` \
@@ -72,12 +72,12 @@ impl ExternalAccount {
 
     pub(super) async fn token(
         &self,
-        machine: &Machine,
+        sources: &CredentialSources,
         scope: &str,
         sign_for_aws: SignForAws,
     ) -> Result<Lease<Secret>, String> {
         let field = |key: &str| text(&self.file[key]);
-        let subject = self.subject_token(machine, sign_for_aws).await;
+        let subject = self.subject_token(sources, sign_for_aws).await;
         let subject = subject.map_err(|cause| format!("{}: {cause}", self.name))?;
         let impersonation = field("service_account_impersonation_url");
         let mut fields = vec![
@@ -97,29 +97,33 @@ impl ExternalAccount {
         if let Some((id, secret)) = field("client_id").zip(field("client_secret")) {
             request.add("authorization", basic(id, secret).expose(), true)?;
         }
-        let federated = bearer(&machine.ask(request).await?)?;
+        let federated = bearer(&sources.request_token(request).await?)?;
         match impersonation {
-            Some(url) => self.impersonate(machine, url, scope, &federated.0).await,
+            Some(url) => self.impersonate(sources, url, scope, &federated.0).await,
             None => Ok(federated),
         }
     }
 
     async fn subject_token(
         &self,
-        machine: &Machine,
+        sources: &CredentialSources,
         sign_for_aws: SignForAws,
     ) -> Result<String, String> {
         let source = &self.file["credential_source"];
         let content = match &self.origin {
-            Origin::File(path) => {
-                let content = machine.files.read("credential_source.file", path.as_ref());
+            SubjectTokenSource::File(path) => {
+                let content = sources.files.read("credential_source.file", path.as_ref());
                 content.await?.expose().to_owned()
             }
-            Origin::Url(request) => machine.ask(Request::clone(request)).await?,
-            Origin::Aws => {
+            SubjectTokenSource::Url(request) => {
+                sources.request_token(Request::clone(request)).await?
+            }
+            SubjectTokenSource::Aws => {
                 let url = text(&source["regional_cred_verification_url"]);
                 let audience = text(&self.file["audience"]).unwrap_or_default();
-                return Ok(described(&sign_for_aws(machine, url, audience).await?));
+                return Ok(subject_token_of(
+                    &sign_for_aws(sources, url, audience).await?,
+                ));
             }
         };
         if source["format"]["type"] != "json" {
@@ -134,7 +138,7 @@ impl ExternalAccount {
     /// Gets the token of a service account that the external identity may act as.
     async fn impersonate(
         &self,
-        machine: &Machine,
+        sources: &CredentialSources,
         url: &str,
         scope: &str,
         authorization: &Secret,
@@ -149,16 +153,16 @@ impl ExternalAccount {
         request.add("authorization", authorization.expose(), true)?;
         let body = json!({"scope": [scope], "lifetime": format!("{life_s}s")});
         request.body = body.to_string().into();
-        let answer = machine.ask(request).await.map_err(|refusal| {
+        let response = sources.request_token(request).await.map_err(|refusal| {
             let cause = String::from(refusal);
             format!(
                 "{}: cannot impersonate the service account: {cause}",
                 self.name
             )
         })?;
-        let answer: Value = answer.parse().unwrap_or_default();
-        let token = text(&answer["accessToken"]).ok_or("the answer has no `accessToken`")?;
-        let end = text(&answer["expireTime"]).filter(|end| end.is_ascii());
+        let response: Value = response.parse().unwrap_or_default();
+        let token = text(&response["accessToken"]).ok_or("the response has no `accessToken`")?;
+        let end = text(&response["expireTime"]).filter(|end| end.is_ascii());
         let end = end.and_then(|end| humantime::parse_rfc3339_weak(end).ok());
         let left = end.and_then(|end| end.duration_since(SystemTime::now()).ok());
         let life_s = left.map_or(life_s, |left| left.as_secs().clamp(1, life_s));
@@ -167,7 +171,7 @@ impl ExternalAccount {
 }
 
 /// A signed request to AWS as a subject token. Google sends it to learn who signed it.
-fn described(request: &Request) -> String {
+fn subject_token_of(request: &Request) -> String {
     let mut headers = vec![json!({"key": "host", "value": request.authority()})];
     for (name, value) in &request.headers {
         let key = match name.as_str() {

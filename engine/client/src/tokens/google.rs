@@ -4,7 +4,7 @@
 //! <https://google.aip.dev/auth/4110>.
 
 use super::federation::{ExternalAccount, SignForAws};
-use super::issuer::{METADATA_SERVICE, Machine, bearer, form};
+use super::issuer::{CredentialSources, METADATA_SERVICE, bearer, form};
 use super::jwt;
 use super::renewal::Lease;
 use crate::files::name_of;
@@ -24,18 +24,18 @@ pub(crate) enum Login {
 }
 
 pub(super) async fn token(
-    machine: &Machine,
+    sources: &CredentialSources,
     file: Option<&Source>,
     scope: &str,
     sign_for_aws: SignForAws,
 ) -> Result<Lease<Secret>, String> {
-    if let Some(file) = file.cloned().or_else(|| default_file(machine)) {
-        return match login(machine, &file, scope).await? {
-            Login::Request(request) => bearer(&machine.ask(*request).await?),
-            Login::External(account) => account.token(machine, scope, sign_for_aws).await,
+    if let Some(file) = file.cloned().or_else(|| default_file(sources)) {
+        return match login(sources, &file, scope).await? {
+            Login::Request(request) => bearer(&sources.request_token(*request).await?),
+            Login::External(account) => account.token(sources, scope, sign_for_aws).await,
         };
     }
-    let service = machine
+    let service = sources
         .variable("GCE_METADATA_HOST")
         .map(|host| format!("http://{host}"));
     let service = service.as_deref().unwrap_or(METADATA_SERVICE);
@@ -44,29 +44,33 @@ pub(super) async fn token(
     ))?;
     request.url.query_pairs_mut().append_pair("scopes", scope);
     request.add("metadata-flavor", "Google", false)?;
-    let answer = machine.ask_metadata(request).await;
+    let response = sources.request_metadata(request).await;
     bearer(
-        &answer.map_err(|cause| {
+        &response.map_err(|cause| {
             format!("no credentials file, and no identity of the machine: {cause}")
         })?,
     )
 }
 
-fn default_file(machine: &Machine) -> Option<Source> {
+fn default_file(sources: &CredentialSources) -> Option<Source> {
     let key = "GOOGLE_APPLICATION_CREDENTIALS";
     let of_gcloud = || {
-        let path = Path::new(&machine.variable("HOME")?)
+        let path = Path::new(&sources.variable("HOME")?)
             .join(".config/gcloud/application_default_credentials.json");
         path.exists().then_some(path)
     };
-    let path = machine.variable(key).map(Into::into).or_else(of_gcloud)?;
+    let path = sources.variable(key).map(Into::into).or_else(of_gcloud)?;
     Some(Source::File { key, path })
 }
 
 /// Reads and checks a credentials file.
-pub(crate) async fn login(machine: &Machine, file: &Source, scope: &str) -> Result<Login, String> {
+pub(crate) async fn login(
+    sources: &CredentialSources,
+    file: &Source,
+    scope: &str,
+) -> Result<Login, String> {
     let name = name_of(file, "credentials");
-    let account: Value = machine
+    let account: Value = sources
         .files
         .text(file)
         .await?

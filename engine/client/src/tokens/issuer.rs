@@ -13,24 +13,24 @@ use url::form_urlencoded;
 
 /// The address of the instance metadata service at AWS, Azure and Google.
 pub(crate) const METADATA_SERVICE: &str = "http://169.254.169.254";
-const ANSWER_BYTES_MAX: usize = 1 << 20;
+const RESPONSE_BYTES_MAX: usize = 1 << 20;
 /// The assumed lifetime of a token that states none.
 const LIFE_DEFAULT_S: u64 = 3600;
 /// Form fields whose values are not secret and may appear in error messages.
-const OPEN_FIELDS: [&str; 5] = ["grant_type", "client_id", "scope", "Action", "RoleArn"];
+const NON_SECRET_FIELDS: [&str; 5] = ["grant_type", "client_id", "scope", "Action", "RoleArn"];
 
 /// Access to the files, environment variables and services that credentials come from.
 #[derive(Debug)]
-pub(crate) struct Machine {
+pub(crate) struct CredentialSources {
     pub(crate) files: Files,
     /// Connects to token services. Like the cloud SDKs, it uses the proxy set in the environment.
-    pub(crate) remote: Transport,
+    pub(crate) token_transport: Transport,
     /// Connects to metadata services, never through a proxy.
-    local: Transport,
+    metadata_transport: Transport,
     /// Whether the credentials are for a configuration from the scraping service's store. Such a
     /// configuration may not read the environment, use metadata services or see the body of an
     /// error response.
-    is_stored: bool,
+    is_stored_config: bool,
 }
 
 /// Why no credentials were issued.
@@ -54,17 +54,17 @@ impl From<IssueError> for String {
     }
 }
 
-impl Machine {
+impl CredentialSources {
     pub(crate) fn new(networks: Option<Arc<Networks>>) -> Self {
-        let is_stored = networks.is_some();
+        let is_stored_config = networks.is_some();
         let mut config = HttpClientConfig::default();
         let local = Transport::new(&config, networks.clone());
-        config.proxy.from_environment = !is_stored;
+        config.proxy.from_environment = !is_stored_config;
         Self {
             files: Files::default(),
-            remote: Transport::new(&config, networks),
-            local,
-            is_stored,
+            token_transport: Transport::new(&config, networks),
+            metadata_transport: local,
+            is_stored_config,
         }
     }
 
@@ -73,7 +73,7 @@ impl Machine {
     pub(crate) fn variable(&self, name: &str) -> Option<String> {
         std::env::var(name)
             .ok()
-            .filter(|value| !value.is_empty() && !self.is_stored)
+            .filter(|value| !value.is_empty() && !self.is_stored_config)
     }
 
     /// The base URL in an environment variable, or else `default`, without a trailing slash.
@@ -91,16 +91,16 @@ impl Machine {
     }
 
     /// Sends a request to a token service and returns the response body. Follows no redirects.
-    pub(crate) async fn ask(&self, request: Request) -> Result<String, IssueError> {
-        Box::pin(self.exchange(&self.remote, request)).await
+    pub(crate) async fn request_token(&self, request: Request) -> Result<String, IssueError> {
+        Box::pin(self.exchange(&self.token_transport, request)).await
     }
 
     /// Sends a request to a metadata service and returns the response body.
-    pub(crate) async fn ask_metadata(&self, request: Request) -> Result<String, String> {
-        if self.is_stored {
+    pub(crate) async fn request_metadata(&self, request: Request) -> Result<String, String> {
+        if self.is_stored_config {
             return Err("stored configurations cannot use the node's identity".to_owned());
         }
-        Ok(Box::pin(self.exchange(&self.local, request)).await?)
+        Ok(Box::pin(self.exchange(&self.metadata_transport, request)).await?)
     }
 
     async fn exchange(
@@ -108,7 +108,8 @@ impl Machine {
         transport: &Transport,
         request: Request,
     ) -> Result<String, IssueError> {
-        let (server, form) = (request.authority().to_owned(), request.body.clone());
+        let server = request.authority().to_owned();
+        let form = request.body.clone();
         let failed = |cause: String| format!("{server}: {cause}");
         let mut response = transport
             .send(request)
@@ -116,32 +117,36 @@ impl Machine {
             .map_err(|failure| failed(failure.message))?;
         let mut body = Vec::new();
         if !response
-            .read(&mut body, ANSWER_BYTES_MAX)
+            .read(&mut body, RESPONSE_BYTES_MAX)
             .await
             .map_err(failed)?
         {
-            return Err(
-                failed(format!("the answer has more than {ANSWER_BYTES_MAX} bytes")).into(),
-            );
+            return Err(failed(format!(
+                "the response has more than {RESPONSE_BYTES_MAX} bytes"
+            ))
+            .into());
         }
         let body = String::from_utf8_lossy(&body).into_owned();
         // Some OAuth 2.0 servers report errors with status 200.
-        let answer = fields(&body);
-        let is_error = answer["error"].is_string() && answer["access_token"].is_null();
+        let reply = fields(&body);
+        let is_error = reply["error"].is_string() && reply["access_token"].is_null();
         if response.status.is_success() && !is_error {
             return Ok(body);
         }
-        let mut message = format!("{server} answers {}", response.status);
+        let mut message = format!("{server} responds with {}", response.status);
         if let Some(advice) = explain::tls_complaint(response.status.as_u16(), &body) {
             message = format!("{message}: {advice}");
-        } else if let Some(reason) = reason(&body).filter(|_| !self.is_stored) {
+        } else if let Some(reason) = reason(&body).filter(|_| !self.is_stored_config) {
             let fields = form_urlencoded::parse(&form)
-                .filter(|(name, _)| !OPEN_FIELDS.contains(&name.as_ref()));
+                .filter(|(name, _)| !NON_SECRET_FIELDS.contains(&name.as_ref()));
             let values: Vec<_> = fields
                 .flat_map(|(_, value)| [form_encoded(&value), value.into_owned()])
                 .collect();
-            let sent = response.sent.iter().map(|(_, value)| value.expose());
-            let reason = redact::without(
+            let sent = response
+                .sent_secrets
+                .iter()
+                .map(|(_, value)| value.expose());
+            let reason = redact::redact(
                 &reason,
                 sent.chain(values.iter().map(String::as_str)).collect(),
             );
@@ -151,7 +156,7 @@ impl Machine {
     }
 }
 
-/// Reads an answer that is JSON or form-encoded.
+/// Reads a response that is JSON or form-encoded.
 fn fields(body: &str) -> Value {
     body.parse()
         .unwrap_or_else(|_| form_urlencoded::parse(body.trim().as_bytes()).collect())
@@ -190,15 +195,15 @@ pub(crate) fn form(url: &str, fields: &[(&str, &str)]) -> Result<Request, String
 
 /// Parses a token response (JSON or form-encoded) into an `Authorization` value and its lifetime.
 pub(crate) fn bearer(body: &str) -> Result<Lease<Secret>, String> {
-    let answer = fields(body);
-    let text = |name: &str| answer[name].as_str().filter(|text| !text.is_empty());
+    let response = fields(body);
+    let text = |name: &str| response[name].as_str().filter(|text| !text.is_empty());
     let seconds = |name: &str| {
-        let number = answer[name].as_f64().or_else(|| text(name)?.parse().ok());
+        let number = response[name].as_f64().or_else(|| text(name)?.parse().ok());
         number
             .filter(|number| *number != 0.0)
             .map(|number| number as u64)
     };
-    let token = text("access_token").ok_or("the answer has no `access_token`")?;
+    let token = text("access_token").ok_or("the response has no `access_token`")?;
     let kind = text("token_type").filter(|kind| !kind.eq_ignore_ascii_case("bearer"));
     let value = format!("{} {token}", kind.unwrap_or("Bearer"));
     http::HeaderValue::from_str(&value).map_err(|_| "the token has control characters")?;

@@ -37,7 +37,8 @@ pub(super) fn claims(client: &str, audience: &str) -> Result<Value, String> {
     // UUID.
     (id[6], id[8]) = (id[6] & 0x0f | 0x40, id[8] & 0x3f | 0x80);
     let id = [0..4, 4..6, 6..8, 8..10, 10..16].map(|part| hex(&id[part]));
-    let (now, id) = (unix_s(), id.join("-"));
+    let now = unix_s();
+    let id = id.join("-");
     Ok(
         json!({"iss": client, "sub": client, "aud": audience, "iat": now, "exp": now + LIFE_S, "jti": id}),
     )

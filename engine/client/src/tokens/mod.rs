@@ -11,7 +11,7 @@ pub(crate) mod renewal;
 use crate::Pending;
 use crate::transport::Transport;
 use federation::SignForAws;
-use issuer::Machine;
+use issuer::CredentialSources;
 use renewal::Renewal;
 use ringscrape_model::cloud::AzureAd;
 use ringscrape_model::http_client::{Auth, HttpClientConfig, Secret, Source};
@@ -22,7 +22,7 @@ use std::sync::Arc;
 #[derive(Debug)]
 pub(crate) struct Tokens {
     kind: Kind,
-    machine: Machine,
+    sources: CredentialSources,
     renewal: Renewal<Secret>,
 }
 
@@ -41,7 +41,7 @@ impl Tokens {
         networks: Option<Arc<Networks>>,
         sign_for_aws: SignForAws,
     ) -> Option<Box<Self>> {
-        let mut machine = Machine::new(networks.clone());
+        let mut sources = CredentialSources::new(networks.clone());
         let kind = match auth {
             Auth::OAuth2(settings) => {
                 let own = HttpClientConfig {
@@ -49,7 +49,7 @@ impl Tokens {
                     proxy: settings.proxy.clone(),
                     ..Default::default()
                 };
-                machine.remote = Transport::new(&own, networks);
+                sources.token_transport = Transport::new(&own, networks);
                 Kind::OAuth2(oauth2::Flow::new(settings.clone()))
             }
             Auth::AzureAd(settings) => Kind::Azure(settings.clone()),
@@ -58,7 +58,7 @@ impl Tokens {
         };
         Some(Box::new(Self {
             kind,
-            machine,
+            sources,
             renewal: Renewal::default(),
         }))
     }
@@ -70,7 +70,7 @@ impl Tokens {
     ) -> Box<Self> {
         Box::new(Self {
             kind: Kind::Google(None, scope, sign_for_aws),
-            machine: Machine::new(networks),
+            sources: CredentialSources::new(networks),
             renewal: Renewal::default(),
         })
     }
@@ -86,18 +86,18 @@ impl Tokens {
     }
 
     async fn current(&self) -> Result<Secret, String> {
-        let machine = &self.machine;
+        let sources = &self.sources;
         // The configured secret, if any. A new token is fetched when it changes.
         let secret = match &self.kind {
-            Kind::OAuth2(flow) => machine.files.bytes(flow.secret()).await?,
+            Kind::OAuth2(flow) => sources.files.bytes(flow.secret()).await?,
             _ => Default::default(),
         };
         let (key, fetch): (_, Pending<'_, _>) = match &self.kind {
-            Kind::OAuth2(flow) => ("oauth2", Box::pin(flow.token(machine, &secret))),
-            Kind::Azure(settings) => ("azuread", Box::pin(azure::token(machine, settings))),
+            Kind::OAuth2(flow) => ("oauth2", Box::pin(flow.token(sources, &secret))),
+            Kind::Azure(settings) => ("azuread", Box::pin(azure::token(sources, settings))),
             Kind::Google(file, scope, sign_for_aws) => (
                 "google_iam",
-                Box::pin(google::token(machine, file.as_ref(), scope, *sign_for_aws)),
+                Box::pin(google::token(sources, file.as_ref(), scope, *sign_for_aws)),
             ),
         };
         let version = Secret::new(crate::hex(&secret.0));

@@ -1,7 +1,7 @@
 //! Fetches `oauth2` tokens with client credentials (RFC 6749, section 4.4) or a signed assertion
 //! (RFC 7523).
 
-use super::issuer::{IssueError, Machine, bearer, form, form_encoded};
+use super::issuer::{CredentialSources, IssueError, bearer, form, form_encoded};
 use super::jwt;
 use super::renewal::Lease;
 use crate::basic_auth::basic;
@@ -37,10 +37,11 @@ impl Flow {
 
     pub(super) async fn token(
         &self,
-        machine: &Machine,
+        sources: &CredentialSources,
         bytes: &SecretBytes,
     ) -> Result<Lease<Secret>, String> {
-        let (settings, text) = (&self.settings, bytes.text());
+        let settings = &self.settings;
+        let text = bytes.text();
         let secret = text.expose();
         let Grant::JwtBearer {
             key,
@@ -50,9 +51,9 @@ impl Flow {
         } = &settings.grant
         else {
             let encoded: String = url::form_urlencoded::byte_serialize(&bytes.0).collect();
-            let answer = self.by_secret(machine, &encoded).await;
-            let hide = |refusal| redact::without(&String::from(refusal), vec![secret, &encoded]);
-            return bearer(&answer.map_err(hide)?);
+            let response = self.by_secret(sources, &encoded).await;
+            let hide = |refusal| redact::redact(&String::from(refusal), vec![secret, &encoded]);
+            return bearer(&response.map_err(hide)?);
         };
         let mut claims = jwt::claims(&settings.client_id, settings.token_url.expose())?;
         if !settings.scopes.is_empty() {
@@ -65,23 +66,34 @@ impl Flow {
         let key = jwt::key(secret, &name_of(key, "client_certificate_key"))?;
         let assertion = jwt::sign(&key, *algorithm, head, &claims)?;
         let request = self.request(&[("grant_type", JWT_BEARER), ("assertion", &assertion)])?;
-        bearer(&machine.ask(request).await?)
+        bearer(&sources.request_token(request).await?)
     }
 
     /// Requests a token with the client secret. Servers expect it either as basic authentication or
     /// in the form body, so after a rejection the other way is tried. `secret` is form-encoded.
-    async fn by_secret(&self, machine: &Machine, secret: &str) -> Result<String, IssueError> {
+    async fn by_secret(
+        &self,
+        sources: &CredentialSources,
+        secret: &str,
+    ) -> Result<String, IssueError> {
         let is_in_form = self.is_secret_in_form.load(Relaxed);
-        let first = match machine.ask(self.with_secret(secret, is_in_form)?).await {
+        let first = match sources
+            .request_token(self.with_secret(secret, is_in_form)?)
+            .await
+        {
             Err(IssueError::Refused(first)) => first,
             result => return result,
         };
-        match machine.ask(self.with_secret(secret, !is_in_form)?).await {
-            Ok(answer) => {
+        match sources
+            .request_token(self.with_secret(secret, !is_in_form)?)
+            .await
+        {
+            Ok(response) => {
                 self.is_secret_in_form.store(!is_in_form, Relaxed);
-                Ok(answer)
+                Ok(response)
             }
-            // Only the way that the server expects gives the true reason, and it may be either.
+            // Only the method that the server expects yields the real error, and it is unknown
+            // which one that is.
             Err(second) => Err(IssueError::Refused(match String::from(second) {
                 second if second == first => first,
                 second if is_in_form => format!("{first}; with the secret in a header: {second}"),

@@ -9,15 +9,16 @@ use tokio::time::Instant;
 /// The time limit for all requests of one fetch.
 const FETCH_TIMEOUT: Duration = Duration::from_secs(20);
 /// A value is renewed this long before it expires, but not in the first half of its lifetime.
-const MARGIN: Duration = Duration::from_secs(5 * 60);
+const RENEWAL_MARGIN: Duration = Duration::from_secs(5 * 60);
 /// Longer lifetimes are capped at this.
 const LIFE_MAX: Duration = Duration::from_secs(24 * 3600);
 /// The shortest delay between two fetches. It doubles with each failure, up to `PAUSE_MAX`.
 const PAUSE_MIN: Duration = Duration::from_secs(1);
 const PAUSE_MAX: Duration = Duration::from_secs(16);
-/// The bounds of the delay between renewals for refused scrapes. One target may refuse every token.
-const REFUSED_MIN: Duration = Duration::from_secs(5);
-const REFUSED_MAX: Duration = Duration::from_secs(5 * 60);
+/// The bounds of the delay between renewals caused by scrapes that got status 401. A delay is
+/// needed because one target may reject every token.
+const UNAUTHORIZED_DELAY_MIN: Duration = Duration::from_secs(5);
+const UNAUTHORIZED_DELAY_MAX: Duration = Duration::from_secs(5 * 60);
 
 /// A value, and for how long it is valid.
 pub(crate) type Lease<T> = (T, Duration);
@@ -43,11 +44,11 @@ impl<T: Clone> Renewal<T> {
         input: &Secret,
         fetch: Pending<'_, Lease<T>>,
     ) -> Result<T, String> {
-        if let Some(value) = self.unless_due(input) {
+        if let Some(value) = self.cached_unless_due(input) {
             return value;
         }
         let _renewal = self.0.begin_renewal().await;
-        if let Some(value) = self.unless_due(input) {
+        if let Some(value) = self.cached_unless_due(input) {
             return value;
         }
         let known = self.0.value().clone().filter(|state| state.input == *input);
@@ -65,13 +66,14 @@ impl<T: Clone> Renewal<T> {
         *self.0.value() = Some(state.clone());
         let fetched = tokio::time::timeout(FETCH_TIMEOUT, fetch).await;
         let fetched =
-            fetched.unwrap_or_else(|_| Err(format!("no answer within {FETCH_TIMEOUT:?}")));
+            fetched.unwrap_or_else(|_| Err(format!("no response within {FETCH_TIMEOUT:?}")));
         state.record(fetched, Instant::now());
         *self.0.value() = Some(state.clone());
         state.value.map(|(value, _)| value)
     }
 
-    /// Has the next caller renew a value that has not expired, because it may be revoked.
+    /// Makes the next caller renew the value even though it has not expired, because it may have
+    /// been revoked.
     pub(crate) fn make_due(&self) {
         if let Some(state) = self.0.value().as_mut().filter(|state| state.value.is_ok()) {
             state.next_fetch = Instant::now();
@@ -79,7 +81,7 @@ impl<T: Clone> Renewal<T> {
     }
 
     /// The result of the last fetch for `input`, unless the next one is due.
-    fn unless_due(&self, input: &Secret) -> Option<Result<T, String>> {
+    fn cached_unless_due(&self, input: &Secret) -> Option<Result<T, String>> {
         let known = self.0.value();
         let is_current =
             |state: &&State<T>| state.input == *input && Instant::now() < state.next_fetch;
@@ -88,17 +90,19 @@ impl<T: Clone> Renewal<T> {
     }
 }
 
-/// When a refusal last caused a renewal, and how long the next must wait.
+/// When a 401 response last caused a renewal, and the delay before the next such renewal.
 #[derive(Debug, Default)]
-pub(crate) struct Refusals(Option<(Instant, Duration)>);
+pub(crate) struct UnauthorizedBackoff(Option<(Instant, Duration)>);
 
-impl Refusals {
+impl UnauthorizedBackoff {
     /// Notes a refusal, and returns whether to renew. The delay doubles while refusals go on.
-    pub(crate) fn renews(&mut self, now: Instant) -> bool {
+    pub(crate) fn should_renew(&mut self, now: Instant) -> bool {
         let pause = match self.0 {
             Some((at, pause)) if now < at + pause => return false,
-            Some((at, pause)) if now < at + pause + REFUSED_MAX => (pause * 2).min(REFUSED_MAX),
-            _ => REFUSED_MIN,
+            Some((at, pause)) if now < at + pause + UNAUTHORIZED_DELAY_MAX => {
+                (pause * 2).min(UNAUTHORIZED_DELAY_MAX)
+            }
+            _ => UNAUTHORIZED_DELAY_MIN,
         };
         self.0 = Some((now, pause));
         true
@@ -111,7 +115,7 @@ impl<T> State<T> {
             Ok((value, life)) => {
                 let life = life.min(LIFE_MAX);
                 self.value = Ok((value, now + life));
-                self.next_fetch = now + (life - MARGIN.min(life / 2)).max(PAUSE_MIN);
+                self.next_fetch = now + (life - RENEWAL_MARGIN.min(life / 2)).max(PAUSE_MIN);
                 self.pause = PAUSE_MIN;
             }
             Err(cause) => {
@@ -162,9 +166,11 @@ mod tests {
 
     #[test]
     fn lasting_refusals_renew_ever_less_often() {
-        let (start, mut refusals) = (Instant::now(), Refusals::default());
+        let start = Instant::now();
+        let mut refusals = UnauthorizedBackoff::default();
         let times_s = (0..1_000).chain(2_000..2_010);
-        let renewals = times_s.filter(|at_s| refusals.renews(start + Duration::from_secs(*at_s)));
+        let renewals =
+            times_s.filter(|at_s| refusals.should_renew(start + Duration::from_secs(*at_s)));
         assert_eq!(
             Vec::from_iter(renewals),
             [0, 5, 15, 35, 75, 155, 315, 615, 915, 2_000, 2_005]

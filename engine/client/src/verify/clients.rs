@@ -30,7 +30,8 @@ pub fn client_verifier(
 #[derive(Debug)]
 struct ClientAuthorities {
     roots: Roots,
-    /// A client chooses its certificate by these.
+    /// The subjects of the trusted CAs, which are sent to clients so that they can choose a
+    /// certificate.
     subjects: Vec<DistinguishedName>,
     is_mandatory: bool,
     algorithms: WebPkiSupportedAlgorithms,

@@ -50,7 +50,8 @@ fn a_remembered_verdict_ends_with_the_dates_of_the_chain() {
     let authorities = Authorities::new(AUTHORITY.as_bytes()).unwrap();
     let own = &pem::certificates(SERVER.as_bytes()).unwrap()[0];
     let valid = crate::x509::certificate::validity_of(own).unwrap();
-    let (start, end) = (valid.start, valid.end);
+    let start = valid.start;
+    let end = valid.end;
     for now_s in [start - 1, start, end - 1, end, end - 1, start - 1] {
         let is_accepted = authorities.roots.verify(own, &[], now_s).is_ok();
         assert_eq!(is_accepted, valid.contains(&now_s), "{now_s}");
@@ -95,10 +96,10 @@ fn the_verifier_for_other_programs_returns_the_errors_of_rustls() {
     let own = &pem::certificates(SERVER.as_bytes()).unwrap()[0];
     let other = &pem::certificates(AUTHORITY.as_bytes()).unwrap()[0];
     let name = ServerName::try_from("a.test").unwrap();
-    let verify = |trusted: &str, own, now_s| {
+    let verify = |trusted: &str, der, now_s| {
         let now = UnixTime::since_unix_epoch(std::time::Duration::from_secs(now_s));
         let verifier = server_verifier(trusted.as_bytes()).unwrap();
-        verifier.verify_server_cert(own, &[], &name, &[], now).err()
+        verifier.verify_server_cert(der, &[], &name, &[], now).err()
     };
     assert_eq!(verify(AUTHORITY, own, 1_700_000_000), None);
     let unknown = CertificateError::UnknownIssuer.into();

@@ -1,4 +1,5 @@
-//! Admits the kinds of keys and signatures that Go does, which are fewer than OpenSSL knows.
+//! Accepts only the key and signature algorithms that Go accepts, which are fewer than OpenSSL
+//! supports.
 
 use super::refusal::Fault;
 use super::schema::{AlgorithmIdentifier, PssParameters, PublicKeyInfo, RsaPublicKey};
@@ -66,7 +67,8 @@ pub(super) fn check_signature(algorithm: AlgorithmIdentifier<'_>) -> Result<(), 
     }
 }
 
-/// Whether the mask of an RSA-PSS signature uses its hash, and its salt is as long.
+/// Whether an RSA-PSS signature uses the same hash for its mask function, and a salt as long as
+/// that hash.
 fn is_usual_pss(algorithm: AlgorithmIdentifier<'_>) -> Option<bool> {
     let pss: PssParameters<'_> = algorithm.parameters?.decode_as().ok()?;
     let mask_hash: AlgorithmIdentifier<'_> = pss.mask.parameters?.decode_as().ok()?;

@@ -4,7 +4,7 @@
 use super::constraints::Constraints;
 use super::names::Name;
 use super::refusal::Fault;
-use super::schema::{self, Content, Extension, Signed};
+use super::schema::{self, Extension, SignedCertificate, TbsCertificate};
 use super::{Peer, algorithms, libcrypto};
 use crate::crypto::signature::PublicKey;
 use der::asn1::{AnyRef, ObjectIdentifier};
@@ -26,7 +26,7 @@ const VERSION_3: u8 = 2;
 pub(crate) struct Certificate<'a> {
     pub(super) der: &'a [u8],
     parsed: OnceCell<Option<X509>>,
-    content: Content<'a>,
+    tbs: TbsCertificate<'a>,
     /// The subject alternative names.
     pub(crate) names: Vec<Name<'a>>,
     /// The identifiers of its own key and of its issuer's. They are only hints.
@@ -43,13 +43,13 @@ pub(crate) struct Certificate<'a> {
 
 /// Reads only the key of a certificate.
 pub(crate) fn key_of(der: &[u8]) -> Result<PublicKey<'_>, Fault> {
-    let content: Content<'_> = Signed::from_der(der)?.content.decode_as()?;
+    let content: TbsCertificate<'_> = SignedCertificate::from_der(der)?.content.decode_as()?;
     algorithms::public_key(&content.key)
 }
 
 /// Reads only the Unix times at which a certificate is valid.
 pub(crate) fn validity_of(der: &[u8]) -> Result<Range<u64>, Fault> {
-    validity_s(&Signed::from_der(der)?.content.decode_as()?)
+    validity_s(&SignedCertificate::from_der(der)?.content.decode_as()?)
 }
 
 impl<'a> Certificate<'a> {
@@ -65,8 +65,8 @@ impl<'a> Certificate<'a> {
 
     /// `must_be_valid` is given the encoded identifier of an extension.
     fn read_with(der: &'a [u8], must_be_valid: fn(&[u8]) -> bool) -> Result<Self, Fault> {
-        let signed = Signed::from_der(der)?;
-        let mut content: Content<'a> = signed.content.decode_as()?;
+        let signed = SignedCertificate::from_der(der)?;
+        let mut content: TbsCertificate<'a> = signed.content.decode_as()?;
         let extensions = content.extensions.take().unwrap_or_default();
         let version = content.version.unwrap_or(0);
         if content.algorithm != signed.algorithm
@@ -87,7 +87,7 @@ impl<'a> Certificate<'a> {
             has_malformed_extension: false,
             der,
             parsed: OnceCell::new(),
-            content,
+            tbs: content,
         };
         let mut seen = BTreeSet::new();
         for extension in extensions {
@@ -157,27 +157,27 @@ impl<'a> Certificate<'a> {
     }
 
     pub(super) fn subject(&self) -> &'a [u8] {
-        self.content.subject.value()
+        self.tbs.subject.value()
     }
 
     pub(super) fn issuer(&self) -> &'a [u8] {
-        self.content.issuer.value()
+        self.tbs.issuer.value()
     }
 
     /// Whether both are for the same subject and key, as cross-signed certificates are.
-    pub(super) fn is_like(&self, other: &Certificate<'a>) -> bool {
+    pub(super) fn has_same_subject_and_key(&self, other: &Certificate<'a>) -> bool {
         self.subject() == other.subject()
-            && self.content.key == other.content.key
+            && self.tbs.key == other.tbs.key
             && self.names == other.names
     }
 
     /// Whether its version is too old to say if it is an authority.
     pub(super) fn predates_extensions(&self) -> bool {
-        self.content.version != Some(VERSION_3)
+        self.tbs.version != Some(VERSION_3)
     }
 
     pub(super) fn validity_s(&self) -> Result<Range<u64>, Fault> {
-        validity_s(&self.content)
+        validity_s(&self.tbs)
     }
 
     /// Checks the validity period and the extensions.
@@ -204,11 +204,11 @@ impl<'a> Certificate<'a> {
     }
 
     pub(super) fn key(&self) -> Result<PublicKey<'a>, Fault> {
-        algorithms::public_key(&self.content.key)
+        algorithms::public_key(&self.tbs.key)
     }
 
     pub(super) fn check_algorithm(&self) -> Result<(), Fault> {
-        algorithms::check_signature(self.content.algorithm)
+        algorithms::check_signature(self.tbs.algorithm)
     }
 
     /// The certificate as OpenSSL reads it.
@@ -229,7 +229,7 @@ fn identifier(id: AnyRef<'_>) -> Result<&[u8], Fault> {
     }
 }
 
-fn validity_s(content: &Content<'_>) -> Result<Range<u64>, Fault> {
+fn validity_s(content: &TbsCertificate<'_>) -> Result<Range<u64>, Fault> {
     let read = |time| unix_s(time).ok_or(Fault::Malformed);
     Ok(read(content.validity.from)?..read(content.validity.to)? + 1)
 }

@@ -1,4 +1,5 @@
-//! Proposes chains from a server's certificate to a trusted one by names, until one is valid.
+//! Builds candidate chains from a server's certificate to a trusted one by matching issuer and
+//! subject names, until one is valid.
 
 use super::certificate::Certificate;
 use super::refusal::{Fault, Refusal};
@@ -15,15 +16,15 @@ const SIGNATURES_MAX: usize = 100;
 
 /// The certificates at which a chain may end.
 #[derive(Debug, Default)]
-pub(super) struct Trusted {
+pub(super) struct TrustAnchors {
     by_subject: HashMap<Box<[u8]>, Vec<CertificateDer<'static>>>,
     /// How many certificates of the file could not be read.
     damaged: usize,
-    /// Whom they vouch for.
+    /// Whether these certificates are trusted for servers or for clients.
     pub(super) peer: Peer,
 }
 
-impl Trusted {
+impl TrustAnchors {
     /// `None` stands for a damaged PEM block.
     pub(super) fn new(blocks: Vec<Option<CertificateDer<'static>>>) -> Self {
         let mut roots = Self::default();
@@ -53,26 +54,26 @@ impl Trusted {
         self.by_subject.keys().map(|subject| &**subject)
     }
 
-    fn named(&self, subject: &[u8]) -> &[CertificateDer<'static>] {
+    fn with_subject(&self, subject: &[u8]) -> &[CertificateDer<'static>] {
         self.by_subject.get(subject).map_or(&[], Vec::as_slice)
     }
 }
 
-pub(super) struct Search<'a> {
-    roots: &'a Trusted,
+pub(super) struct ChainSearch<'a> {
+    roots: &'a TrustAnchors,
     now_s: u64,
     /// The time around `now_s` in which no certificate that was tried becomes valid or expires.
-    pub(super) holds_s: Range<u64>,
+    pub(super) verdict_valid_s: Range<u64>,
     candidates: usize,
     signatures: usize,
 }
 
-impl<'a> Search<'a> {
-    pub(super) fn new(roots: &'a Trusted, now_s: u64) -> Self {
+impl<'a> ChainSearch<'a> {
+    pub(super) fn new(roots: &'a TrustAnchors, now_s: u64) -> Self {
         Self {
             roots,
             now_s,
-            holds_s: 0..u64::MAX,
+            verdict_valid_s: 0..u64::MAX,
             candidates: 0,
             signatures: 0,
         }
@@ -85,10 +86,11 @@ impl<'a> Search<'a> {
     ) -> Result<(), Refusal> {
         self.note_dates(own);
         own.check_alone(self.now_s).map_err(|fault| fault.at(0))?;
-        let mut namesakes = self.roots.named(own.subject()).iter();
+        let mut namesakes = self.roots.with_subject(own.subject()).iter();
         let is_trusted = namesakes.any(|root| **root == *own.der);
         // Go refuses this, but set-ups that worked with webpki must keep working.
-        let has_any_purpose = is_trusted && own.is_ca && own.key().is_ok_and(PublicKey::is_in_ring);
+        let has_any_purpose =
+            is_trusted && own.is_ca && own.key().is_ok_and(PublicKey::is_supported_by_ring);
         if self.roots.peer == Peer::Client || !has_any_purpose {
             own.check_purpose(self.roots.peer)
                 .map_err(|fault| fault.at(0))?;
@@ -106,8 +108,9 @@ impl<'a> Search<'a> {
         chain: &[&Certificate<'a>],
         sent: &[Certificate<'a>],
     ) -> Result<(), Refusal> {
-        let (own, last) = (chain[0], chain[chain.len() - 1]);
-        let roots = self.roots.named(last.issuer()).iter();
+        let own = chain[0];
+        let last = chain[chain.len() - 1];
+        let roots = self.roots.with_subject(last.issuer()).iter();
         let roots: Vec<_> = roots
             .filter_map(|der| Certificate::read_trusted(der).ok())
             .collect();
@@ -126,9 +129,12 @@ impl<'a> Search<'a> {
                 return Err(Fault::TooComplex.at(0));
             }
             let is_loop = match is_root {
-                // A server's old certificate is the issuer of one that is renewed with its key.
-                true => own.is_ca && own.is_like(issuer),
-                false => chain.iter().any(|known| known.is_like(issuer)),
+                // A server's old self-signed certificate counts as the issuer of a renewed one with
+                // the same key.
+                true => own.is_ca && own.has_same_subject_and_key(issuer),
+                false => chain
+                    .iter()
+                    .any(|known| known.has_same_subject_and_key(issuer)),
             };
             if is_loop {
                 continue;
@@ -144,7 +150,8 @@ impl<'a> Search<'a> {
                 Err(refusal) => refusals.push(refusal),
             }
         }
-        // A candidate with the right key says more than one that only has the right name.
+        // Prefer the error of a candidate with the right key, which is more informative than that
+        // of one with only the right name.
         let best = refusals
             .into_iter()
             .min_by_key(|refusal| match refusal.fault {
@@ -169,8 +176,8 @@ impl<'a> Search<'a> {
         let Range { start, end } = certificate.validity_s().unwrap_or_default();
         for change_s in [start, end] {
             match change_s <= self.now_s {
-                true => self.holds_s.start = self.holds_s.start.max(change_s),
-                false => self.holds_s.end = self.holds_s.end.min(change_s),
+                true => self.verdict_valid_s.start = self.verdict_valid_s.start.max(change_s),
+                false => self.verdict_valid_s.end = self.verdict_valid_s.end.min(change_s),
             }
         }
     }

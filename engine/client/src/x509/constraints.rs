@@ -41,7 +41,8 @@ impl<'a> Constraints<'a> {
             }
             Ok(names)
         };
-        let (permitted, excluded) = (read(given.permitted)?, read(given.excluded)?);
+        let permitted = read(given.permitted)?;
+        let excluded = read(given.excluded)?;
         if permitted.is_empty() && excluded.is_empty() && other_kinds.is_empty() {
             return Err(Fault::Malformed);
         }
@@ -128,7 +129,7 @@ fn overlaps(base: Name<'_>, name: Name<'_>) -> bool {
         return false;
     };
     let parents = base.split_once('.').zip(host.split_once('.'));
-    host.starts_with('*') && parents.is_some_and(|(base, own)| base.1.eq_ignore_ascii_case(own.1))
+    host.starts_with('*') && parents.is_some_and(|(base, name)| base.1.eq_ignore_ascii_case(name.1))
 }
 
 fn is_constraint(name: Name<'_>) -> bool {
@@ -145,7 +146,7 @@ fn is_constraint(name: Name<'_>) -> bool {
     }
 }
 
-/// Whether `text` is empty, or consists of printable labels that are not.
+/// Whether `text` is empty, or consists of non-empty printable labels.
 fn is_domain(text: &str) -> bool {
     let is_label = |label: &str| !label.is_empty() && label.bytes().all(|b| b.is_ascii_graphic());
     text.is_empty() || text.split('.').all(is_label)

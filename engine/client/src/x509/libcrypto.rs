@@ -1,4 +1,4 @@
-//! Lets OpenSSL validate one chain (RFC 5280, section 6), and collects its complaints.
+//! Lets OpenSSL validate one chain (RFC 5280, section 6), and collects the errors that it finds.
 //!
 //! OpenSSL gets the whole chain, because its own search misses some that Go finds. It tries only
 //! one of several issuers with the same name, insists on key identifiers, and takes a certificate
@@ -45,17 +45,17 @@ unsafe extern "C" {
     ) -> c_int;
 }
 
-/// What OpenSSL objects to in the certificate `depth` steps above the server's own.
+/// An error that OpenSSL found in the certificate `depth` steps above the server's own.
 #[derive(Debug, Clone, Copy)]
-pub(super) struct Complaint {
+pub(super) struct VerifyError {
     pub(super) depth: usize,
     pub(super) error: X509VerifyResult,
 }
 
-/// What OpenSSL says of a chain.
+/// The result of OpenSSL's validation of a chain.
 #[derive(Debug)]
 pub(super) struct Report {
-    pub(super) complaints: Vec<Complaint>,
+    pub(super) errors: Vec<VerifyError>,
     /// Whether all checks were made. A wrong signature ends them.
     pub(super) is_complete: bool,
 }
@@ -66,10 +66,11 @@ struct Validation {
     chain: Option<Stack<X509>>,
     /// How many certificates have yet to pass the check of signatures, which begins at the top.
     unchecked: usize,
-    complaints: Vec<Complaint>,
+    errors: Vec<VerifyError>,
 }
 
-/// Parses an issuer once for all its servers. That takes OpenSSL 3.0 longer than a handshake.
+/// Parses an issuer's certificate and caches it for all its servers, because in OpenSSL 3.0 parsing
+/// takes longer than a handshake.
 pub(super) fn parse_issuer(der: &[u8]) -> Result<X509, ErrorStack> {
     static PARSED: Mutex<BTreeMap<Box<[u8]>, X509>> = Mutex::new(BTreeMap::new());
     let lock = || PARSED.lock().unwrap_or_else(PoisonError::into_inner);
@@ -97,9 +98,10 @@ pub(super) fn validate(chain: &[&X509]) -> Result<Report, ErrorStack> {
     let mut validation = Validation {
         chain: Some(stack),
         unchecked: chain.len(),
-        complaints: Vec::new(),
+        errors: Vec::new(),
     };
-    let (store, others) = (empty_store()?, Stack::new()?);
+    let store = empty_store()?;
+    let others = Stack::new()?;
     let has_ended = X509StoreContext::new()?.init(&store, chain[0], &others, |context| {
         let state = (&raw mut validation).cast();
         // SAFETY: the context is initialised. It calls back only within `verify_cert`, during which
@@ -116,7 +118,7 @@ pub(super) fn validate(chain: &[&X509]) -> Result<Report, ErrorStack> {
     drop(ErrorStack::get());
     Ok(Report {
         is_complete: has_ended && validation.unchecked == 0,
-        complaints: validation.complaints,
+        errors: validation.errors,
     })
 }
 
@@ -149,7 +151,8 @@ unsafe extern "C" fn on_step(is_ok: c_int, raw: *mut ffi::X509_STORE_CTX) -> c_i
         let state = ffi::X509_STORE_CTX_get_ex_data(raw, APPLICATION_DATA).cast::<Validation>();
         (X509StoreContextRef::from_ptr(raw), &mut *state)
     };
-    let (depth, error) = (context.error_depth() as usize, context.error());
+    let depth = context.error_depth() as usize;
+    let error = context.error();
     if is_ok != 0 {
         if validation.unchecked == depth + 1 {
             validation.unchecked = depth;
@@ -165,8 +168,8 @@ unsafe extern "C" fn on_step(is_ok: c_int, raw: *mut ffi::X509_STORE_CTX) -> c_i
         unsafe { X509_STORE_CTX_set0_verified_chain(raw, ManuallyDrop::new(chain).as_ptr()) };
         return 1;
     }
-    validation.complaints.push(Complaint { depth, error });
-    // Stopping here means that no key is used that only the server vouches for.
+    validation.errors.push(VerifyError { depth, error });
+    // Stop at a bad signature, so that no key is used that only the server vouches for.
     c_int::from(!matches!(
         error.as_raw(),
         ffi::X509_V_ERR_CERT_SIGNATURE_FAILURE | ffi::X509_V_ERR_UNABLE_TO_DECODE_ISSUER_PUBLIC_KEY

@@ -44,7 +44,7 @@ impl<'a> Name<'a> {
         match (self, server) {
             (Name::Ip(bytes), ServerName::IpAddress(server)) => {
                 let server = IpAddr::from(*server).to_canonical();
-                address(bytes).is_some_and(|own| own.to_canonical() == server)
+                address(bytes).is_some_and(|address| address.to_canonical() == server)
             }
             (Name::Dns(pattern), ServerName::DnsName(server)) => {
                 let host: &str = server.as_ref();

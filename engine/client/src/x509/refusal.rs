@@ -83,7 +83,7 @@ impl From<der::Error> for Fault {
 }
 
 impl Fault {
-    /// Lays the fault on the certificate `depth` steps above the server's own.
+    /// Attributes the fault to the certificate `depth` steps above the server's own.
     pub(crate) fn at(self, depth: usize) -> Refusal {
         Refusal {
             depth,

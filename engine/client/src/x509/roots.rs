@@ -1,7 +1,7 @@
 //! Holds the trusted certificates, and remembers the verdict on each chain that a server has sent.
 
 use super::certificate::Certificate;
-use super::chain::{Search, Trusted};
+use super::chain::{ChainSearch, TrustAnchors};
 use super::refusal::Refusal;
 use super::{Peer, libcrypto};
 use crate::rustls::pki_types::CertificateDer;
@@ -18,14 +18,14 @@ type Digest = [u8; SHA256_OUTPUT_LEN];
 /// The trusted certificates. OpenSSL parses only those that a chain leads to.
 #[derive(Debug, Default)]
 pub(crate) struct Roots {
-    trusted: Trusted,
+    trusted: TrustAnchors,
     verdicts: Mutex<HashMap<Digest, Verdict>>,
 }
 
 #[derive(Debug)]
 struct Verdict {
     refusal: Option<Box<Refusal>>,
-    holds_s: Range<u64>,
+    valid_s: Range<u64>,
 }
 
 impl Roots {
@@ -36,7 +36,7 @@ impl Roots {
             let _ = libcrypto::parse_issuer(first);
         }
         Self {
-            trusted: Trusted::new(blocks),
+            trusted: TrustAnchors::new(blocks),
             verdicts: Mutex::default(),
         }
     }
@@ -65,12 +65,12 @@ impl Roots {
     ) -> Result<(), Refusal> {
         let digest = digest(own, sent);
         if let Some(known) = self.verdicts().get(&digest)
-            && known.holds_s.contains(&now_s)
+            && known.valid_s.contains(&now_s)
         {
             return known.refusal.as_deref().cloned().map_or(Ok(()), Err);
         }
         let own = Certificate::read(own).map_err(|fault| fault.at(0))?;
-        let mut search = Search::new(&self.trusted, now_s);
+        let mut search = ChainSearch::new(&self.trusted, now_s);
         let result = search.verify(&own, sent);
         // Anybody can be a client, and must not be able to fill the memory with refusals.
         if self.trusted.peer == Peer::Client && result.is_err() {
@@ -78,7 +78,7 @@ impl Roots {
         }
         let verdict = Verdict {
             refusal: result.clone().err().map(Box::new),
-            holds_s: search.holds_s,
+            valid_s: search.verdict_valid_s,
         };
         let mut verdicts = self.verdicts();
         if verdicts.len() == VERDICTS_MAX {

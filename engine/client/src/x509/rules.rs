@@ -1,8 +1,8 @@
-//! Judges one chain by OpenSSL's complaints, and by the rules in which Go differs from OpenSSL.
+//! Judges one chain by OpenSSL's errors, and by the rules in which Go differs from OpenSSL.
 
 use super::Peer;
 use super::certificate::Certificate;
-use super::libcrypto::{self, Complaint};
+use super::libcrypto::{self, VerifyError};
 use super::refusal::{Fault, Refusal};
 use openssl::x509::{X509, X509KeyUsage};
 use openssl_sys as ffi;
@@ -25,9 +25,9 @@ pub(super) fn check(chain: &[&Certificate<'_>], peer: Peer, now_s: u64) -> Resul
     };
     let parsed = (0..=top).map(parse).collect::<Result<Vec<_>, _>>()?;
     let report = libcrypto::validate(&parsed).map_err(|_| Fault::Malformed.at(0))?;
-    let judge = |complaint: &Complaint| judge(*complaint, chain, &parsed, peer);
+    let judge = |complaint: &VerifyError| classify_error(*complaint, chain, &parsed, peer);
     if !report.is_complete {
-        let cause = report.complaints.last().and_then(judge);
+        let cause = report.errors.last().and_then(judge);
         let cause = cause.filter(|cause| !cause.is_waivable);
         return Err(cause.unwrap_or(Fault::Malformed.at(0)));
     }
@@ -42,8 +42,11 @@ pub(super) fn check(chain: &[&Certificate<'_>], peer: Peer, now_s: u64) -> Resul
             refusals.push(fault.at(depth));
         }
     }
-    refusals.extend(report.complaints.iter().filter_map(judge));
-    match refusals.into_iter().min_by_key(|one| one.is_waivable) {
+    refusals.extend(report.errors.iter().filter_map(judge));
+    match refusals
+        .into_iter()
+        .min_by_key(|refusal| refusal.is_waivable)
+    {
         Some(refusal) if refusal.depth == top => Err(refusal.of_trusted(parsed[top])),
         Some(refusal) => Err(refusal),
         None => Ok(()),
@@ -67,9 +70,9 @@ fn check_issuer(
     }
 }
 
-/// Returns `None` for a complaint about something that Go accepts.
-fn judge(
-    complaint: Complaint,
+/// Returns `None` for an OpenSSL error about something that Go accepts.
+fn classify_error(
+    complaint: VerifyError,
     chain: &[&Certificate<'_>],
     parsed: &[&X509],
     peer: Peer,

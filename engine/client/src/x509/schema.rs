@@ -8,7 +8,7 @@ use der::Sequence;
 use der::asn1::{AnyRef, BitStringRef, OctetStringRef, UintRef};
 
 #[derive(Sequence)]
-pub(super) struct Signed<'a> {
+pub(super) struct SignedCertificate<'a> {
     pub(super) content: AnyRef<'a>,
     pub(super) algorithm: AlgorithmIdentifier<'a>,
     signature: BitStringRef<'a>,
@@ -16,8 +16,8 @@ pub(super) struct Signed<'a> {
 
 /// `TBSCertificate`.
 #[derive(Sequence)]
-pub(super) struct Content<'a> {
-    /// One less than the version's name.
+pub(super) struct TbsCertificate<'a> {
+    /// The X.509 version minus one.
     #[asn1(context_specific = "0", optional = "true")]
     pub(super) version: Option<u8>,
     serial_number: AnyRef<'a>,

@@ -35,7 +35,7 @@ pub(super) fn rules(instance: &Fields<'_>, host: &str) -> Vec<Node> {
         }
         rules.push(rule.clone());
     }
-    let host = tree::literal(host);
+    let host = tree::literal_regex(host);
     let regex = format!(r"(.*;)?(localhost|127\.0\.0\.1|{host})(:\d+)?(;.*)?");
     let keep = [("regex", regex.as_str()), ("action", "keep")];
     rules.push(tree::rule(instance.at("host_filter"), &HOST_LABELS, keep));

@@ -42,13 +42,13 @@ struct Instance<'a> {
 }
 
 /// An endpoint, and the names of the instances that send to it.
-struct Shared<'a> {
+struct SharedEndpoint<'a> {
     endpoint: Node,
-    senders: Vec<&'a str>,
+    instances: Vec<&'a str>,
 }
 
-/// Sets `scrape_configs` and `remote_write` of `file`, whose `remote_write` is the default so far.
-/// Returns what has no effect.
+/// Sets `scrape_configs` and `remote_write` of `file`, whose `remote_write` so far holds the
+/// default endpoints. Returns descriptions of the settings that have no effect.
 pub(super) fn merge(metrics: &Fields<'_>, host: &str, file: &mut Node) -> Vec<String> {
     let service = file.child("scraping_service");
     if service.is_some_and(|service| tree::text_of(service, "enabled") == Some("true")) {
@@ -68,7 +68,8 @@ pub(super) fn merge(metrics: &Fields<'_>, host: &str, file: &mut Node) -> Vec<St
             Vec::new()
         }
     };
-    let (mut instances, mut not_done) = (Vec::<Instance<'_>>::new(), Vec::new());
+    let mut instances = Vec::<Instance<'_>>::new();
+    let mut not_done = Vec::new();
     for node in metrics.items("configs") {
         let fields = Fields::new(node, &INSTANCE, metrics.problems);
         let instance = read(&fields, host, &defaults);
@@ -89,13 +90,17 @@ pub(super) fn merge(metrics: &Fields<'_>, host: &str, file: &mut Node) -> Vec<St
         instances.retain(|instance| !instance.jobs.is_empty());
     }
     let shared = share_endpoints(&instances);
-    let is_routed = shared.iter().any(|one| one.senders.len() < instances.len());
+    let is_routed = shared
+        .iter()
+        .any(|endpoint| endpoint.instances.len() < instances.len());
     let jobs = jobs(instances, is_routed);
-    let endpoints = shared.into_iter().map(|one| endpoint(one, is_routed));
+    let endpoints = shared
+        .into_iter()
+        .map(|shared_endpoint| endpoint(shared_endpoint, is_routed));
     let at = metrics.at("configs");
-    let global = tree::take(file, "global").filter(|one| !matches!(one.value, Value::Null));
+    let global = tree::take(file, "global").filter(|node| !matches!(node.value, Value::Null));
     let mut global = global.unwrap_or_else(|| tree::mapping(at, []));
-    // These keep the names that series had with Prometheus 2.
+    // These settings keep the series named as they were with Prometheus 2.
     tree::set_default(&mut global, "bounds_as_exposed", "true");
     tree::set_default(&mut global, "instance_default_port", "true");
     if metrics.flag("http_disable_keepalives") == Some(true) {
@@ -113,9 +118,9 @@ fn read<'a>(fields: &Fields<'a>, host: &str, defaults: &[Node]) -> Instance<'a> 
     let mut jobs = items("scrape_configs");
     for job in &mut jobs {
         tree::surround(job, "relabel_configs", filter.clone(), Vec::new());
-        as_in_prometheus_2(job);
+        set_prometheus_2_defaults(job);
     }
-    let own = Some(items("remote_write")).filter(|own| !own.is_empty());
+    let own = Some(items("remote_write")).filter(|endpoints| !endpoints.is_empty());
     Instance {
         name: fields.text("name").unwrap_or_default(),
         jobs,
@@ -124,7 +129,7 @@ fn read<'a>(fields: &Fields<'a>, host: &str, defaults: &[Node]) -> Instance<'a> 
 }
 
 /// The agent scrapes with the code of Prometheus 2, and ringscrape's defaults are those of 3.
-fn as_in_prometheus_2(job: &mut Node) {
+fn set_prometheus_2_defaults(job: &mut Node) {
     tree::set_default(job, "fallback_scrape_protocol", "PrometheusText0.0.4");
     if let Some(classic) = tree::take(job, "scrape_classic_histograms") {
         tree::set(job, "always_scrape_classic_histograms", classic);
@@ -132,13 +137,16 @@ fn as_in_prometheus_2(job: &mut Node) {
 }
 
 /// Merges equal endpoints, and names those that could not be told apart otherwise.
-fn share_endpoints<'a>(instances: &[Instance<'a>]) -> Vec<Shared<'a>> {
-    let mut shared = Vec::<(Shared<'a>, &Node)>::new();
+fn share_endpoints<'a>(instances: &[Instance<'a>]) -> Vec<SharedEndpoint<'a>> {
+    let mut shared = Vec::<(SharedEndpoint<'a>, &Node)>::new();
     for instance in instances {
         for (written, number) in instance.endpoints.iter().zip(1..) {
-            if let Some((have, _)) = shared.iter_mut().find(|one| tree::are_same(one.1, written)) {
-                if !have.senders.contains(&instance.name) {
-                    have.senders.push(instance.name);
+            if let Some((have, _)) = shared
+                .iter_mut()
+                .find(|known| tree::are_same(known.1, written))
+            {
+                if !have.instances.contains(&instance.name) {
+                    have.instances.push(instance.name);
                 }
                 continue;
             }
@@ -146,20 +154,27 @@ fn share_endpoints<'a>(instances: &[Instance<'a>]) -> Vec<Shared<'a>> {
             let mut endpoint = written.clone();
             if shared
                 .iter()
-                .any(|one| identity(one.1) == identity(written))
+                .any(|known| identity(known.1) == identity(written))
             {
                 let name = format!("{}-{number}", instance.name);
                 tree::set(&mut endpoint, "name", tree::text(written.at, &name));
             }
             let senders = vec![instance.name];
-            shared.push((Shared { endpoint, senders }, written));
+            shared.push((
+                SharedEndpoint {
+                    endpoint,
+                    instances: senders,
+                },
+                written,
+            ));
         }
     }
     shared.into_iter().map(|(shared, _)| shared).collect()
 }
 
-fn endpoint(shared: Shared<'_>, is_routed: bool) -> Node {
-    let (mut endpoint, at) = (shared.endpoint.clone(), shared.endpoint.at);
+fn endpoint(shared: SharedEndpoint<'_>, is_routed: bool) -> Node {
+    let mut endpoint = shared.endpoint.clone();
+    let at = shared.endpoint.at;
     tree::set_default(&mut endpoint, "send_exemplars", "true");
     // Early versions of the agent had a switch for signing.
     if let Some(mut sigv4) = tree::take(&mut endpoint, "sigv4") {
@@ -170,8 +185,8 @@ fn endpoint(shared: Shared<'_>, is_routed: bool) -> Node {
         }
     }
     if is_routed {
-        let literal = |name: &&str| tree::literal(&route_value(name));
-        let senders = Vec::from_iter(shared.senders.iter().map(literal)).join("|");
+        let literal = |name: &&str| tree::literal_regex(&route_value(name));
+        let senders = Vec::from_iter(shared.instances.iter().map(literal)).join("|");
         let select = vec![
             tree::rule(
                 at,
@@ -198,7 +213,7 @@ fn jobs(instances: Vec<Instance<'_>>, is_routed: bool) -> Vec<Node> {
                 rename(&mut job, &name, &format!("{}/{name}", instance.name));
             }
             if is_routed {
-                mark(&mut job, instance.name);
+                add_route_label(&mut job, instance.name);
             }
             names.push(name);
             all.push(job);
@@ -211,7 +226,7 @@ fn jobs(instances: Vec<Instance<'_>>, is_routed: bool) -> Vec<Node> {
 /// Changes the name of a job, and keeps its `job` label.
 fn rename(job: &mut Node, old: &str, new: &str) {
     tree::set(job, "job_name", tree::text(job.at, new));
-    let regex = tree::literal(new);
+    let regex = tree::literal_regex(new);
     let pairs = [
         ("regex", &*regex),
         ("target_label", "job"),
@@ -221,19 +236,20 @@ fn rename(job: &mut Node, old: &str, new: &str) {
     tree::surround(job, "relabel_configs", vec![restore], Vec::new());
 }
 
-/// The value of `ROUTE_LABEL` for an instance. It has no `$`, which a rule would take for a group.
+/// The value of `ROUTE_LABEL` for an instance. It has no `$`, which a relabelling rule would read
+/// as a capture group.
 fn route_value(instance: &str) -> String {
     instance.replace('$', "%24")
 }
 
 /// Gives all series of a job the label by which endpoints select them.
-fn mark(job: &mut Node, instance: &str) {
+fn add_route_label(job: &mut Node, instance: &str) {
     let value = route_value(instance);
     let pairs = [("target_label", ROUTE_LABEL), ("replacement", &*value)];
-    let mark = vec![tree::mapping(job.at, pairs)];
-    tree::surround(job, "relabel_configs", Vec::new(), mark.clone());
+    let add_route_label = vec![tree::mapping(job.at, pairs)];
+    tree::surround(job, "relabel_configs", Vec::new(), add_route_label.clone());
     // The job's own rules for series may remove the label.
     if job.child("metric_relabel_configs").is_some() {
-        tree::surround(job, "metric_relabel_configs", Vec::new(), mark);
+        tree::surround(job, "metric_relabel_configs", Vec::new(), add_route_label);
     }
 }

@@ -52,8 +52,9 @@ const AGENT_FILE_HINTS: &[(&str, &str)] = &[
     ),
 ];
 
-/// The keys of `global` with which stored configurations give the series that they gave the agent.
-const SAME_SERIES: [(&str, &str); 3] = [
+/// The keys of `global` that make stored configurations produce the same series as in Grafana
+/// Agent.
+const AGENT_COMPATIBILITY_KEYS: [(&str, &str); 3] = [
     ("bounds_as_exposed", "true"),
     ("instance_default_port", "true"),
     ("fallback_scrape_protocol", "PrometheusText0.0.4"),
@@ -99,7 +100,7 @@ pub(crate) const METRICS: Section = Section::new(
 pub struct Translated {
     /// The keys of a configuration file.
     pub root: Node,
-    /// What the agent does with the file, and ringscrape does not.
+    /// The features that the file configures for Grafana Agent, and that ringscrape ignores.
     pub not_done: Vec<String>,
 }
 
@@ -120,9 +121,9 @@ pub fn translate_file(path: &Path, root: &Node, host: &str) -> Result<Translated
     let mut translated = translate(root, host, &problems);
     if has_service(&translated.root) {
         let global = tree::take(&mut translated.root, "global");
-        let global = global.filter(|one| !matches!(one.value, Value::Null));
+        let global = global.filter(|node| !matches!(node.value, Value::Null));
         let mut global = global.unwrap_or_else(|| tree::mapping(root.at, []));
-        for (key, value) in SAME_SERIES {
+        for (key, value) in AGENT_COMPATIBILITY_KEYS {
             tree::set_default(&mut global, key, value);
         }
         tree::set(&mut translated.root, "global", global);
@@ -133,7 +134,7 @@ pub fn translate_file(path: &Path, root: &Node, host: &str) -> Result<Translated
 
 pub(crate) fn translate(root: &Node, host: &str, problems: &Problems) -> Translated {
     let file = Fields::new(root, &AGENT_FILE, problems);
-    let mut not_done = not_done(&file);
+    let mut not_done = ignored_features(&file);
     let is_older = file.node("prometheus").is_some();
     if is_older && file.node("metrics").is_some() {
         file.refuse(
@@ -171,8 +172,8 @@ pub(crate) fn translate(root: &Node, host: &str, problems: &Problems) -> Transla
         not_done.extend(instances::merge(&metrics, host, &mut translated));
     }
     let global = translated.child("global");
-    let is_chosen = |(key, _): &(&str, &str)| global.is_some_and(|one| one.child(key).is_some());
-    if has_service(&translated) && !SAME_SERIES.iter().any(is_chosen) {
+    let is_chosen = |(key, _): &(&str, &str)| global.is_some_and(|node| node.child(key).is_some());
+    if has_service(&translated) && !AGENT_COMPATIBILITY_KEYS.iter().any(is_chosen) {
         let note = "stored configurations are scraped as by Prometheus 3, so `le`, `quantile` and \
                     `instance` may differ from Grafana Agent's: run `ringscrape convert agent` for \
                     the agent's series, or set `bounds_as_exposed: false` in `metrics.global` to \
@@ -186,26 +187,29 @@ pub(crate) fn translate(root: &Node, host: &str, problems: &Problems) -> Transla
 }
 
 fn has_service(file: &Node) -> bool {
-    // Its own reader reports its problems. A value that is no switch may be a variable.
-    let (problems, keys) = (Problems::default(), &crate::service::SERVICE);
+    // The block's own parser reports its problems later. A value that is not a boolean may be a
+    // variable.
+    let problems = Problems::default();
+    let keys = &crate::service::SERVICE;
     file.child("scraping_service").is_some_and(|node| {
         let service = Fields::partial(node, keys, &problems);
         service.node("enabled").is_some() && service.flag("enabled") != Some(false)
     })
 }
 
-fn not_done(file: &Fields<'_>) -> Vec<String> {
-    let mut not_done = Vec::new();
+fn ignored_features(file: &Fields<'_>) -> Vec<String> {
+    let mut ignored_features = Vec::new();
     let server = file.subsection("server", &SERVER);
     server.text("log_level");
     server.text("log_format");
     if !server.map("http_tls_config").is_empty() {
-        not_done.push("`server.http_tls_config` is not used: see --web.config.file".to_owned());
+        ignored_features
+            .push("`server.http_tls_config` is not used: see --web.config.file".to_owned());
     }
     if !file.map("integrations").is_empty() {
         let phrase = "`integrations` are not scraped, as no exporters are built in: `ringscrape \
                       convert agent` writes jobs for the standalone ones";
-        not_done.push(phrase.to_owned());
+        ignored_features.push(phrase.to_owned());
     }
     let is_given = |key: &&str| {
         file.node(key)
@@ -214,9 +218,9 @@ fn not_done(file: &Fields<'_>) -> Vec<String> {
     let signals = Vec::from_iter(OTHER_SIGNALS.into_iter().filter(is_given));
     if !signals.is_empty() {
         let signals = signals.join("`, `");
-        not_done.push(format!(
+        ignored_features.push(format!(
             "only metrics are sent: keep the agent for `{signals}`"
         ));
     }
-    not_done
+    ignored_features
 }

@@ -34,7 +34,10 @@ fn each_instance_sends_to_its_own_endpoints() {
     remote_write: [{url: 'http://all/', basic_auth: {username: b}}]
   - {name: idle, remote_write: [{url: 'http://none/'}]}",
     );
-    let identities = config.remote_write.iter().map(|one| &one.identity);
+    let identities = config
+        .remote_write
+        .iter()
+        .map(|endpoint| &endpoint.identity);
     assert_eq!(Vec::from_iter(identities), ["http://all/", "ax1-1"]);
     for (from, job) in config.scrape_configs.iter().enumerate() {
         for (to, endpoint) in config.remote_write.iter().enumerate() {

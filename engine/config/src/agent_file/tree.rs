@@ -47,7 +47,8 @@ pub(super) fn take(node: &mut Node, key: &str) -> Option<Node> {
     Some(entries.remove(index).node)
 }
 
-/// Does nothing if `node` is not a mapping, which its reader then reports.
+/// Sets `key` in a mapping. Does nothing if `node` is not a mapping, which its parser reports
+/// later.
 pub(super) fn set(node: &mut Node, key: &str, value: Node) {
     let Value::Map(entries) = &mut node.value else {
         return;
@@ -82,16 +83,16 @@ pub(super) fn surround(node: &mut Node, key: &str, before: Vec<Node>, after: Vec
 }
 
 /// Whether two nodes are equal but for their positions and the order of keys.
-pub(super) fn are_same(one: &Node, other: &Node) -> bool {
-    match (&one.value, &other.value) {
+pub(super) fn are_same(left: &Node, right: &Node) -> bool {
+    match (&left.value, &right.value) {
         (Value::Null, Value::Null) => true,
-        (Value::Text(one), Value::Text(other)) => one == other,
-        (Value::List(one), Value::List(other)) => {
-            one.len() == other.len() && one.iter().zip(other).all(|(a, b)| are_same(a, b))
+        (Value::Text(left), Value::Text(right)) => left == right,
+        (Value::List(left), Value::List(right)) => {
+            left.len() == right.len() && left.iter().zip(right).all(|(a, b)| are_same(a, b))
         }
         (Value::Map(entries), Value::Map(others)) => {
             let is_there = |entry: &Entry| {
-                let found = other.child(&entry.key);
+                let found = right.child(&entry.key);
                 found.is_some_and(|found| are_same(&entry.node, found))
             };
             entries.len() == others.len() && entries.iter().all(is_there)
@@ -101,8 +102,9 @@ pub(super) fn are_same(one: &Node, other: &Node) -> bool {
 }
 
 /// A regular expression that matches `text`. A `${VAR}` is kept, to be replaced later.
-pub(super) fn literal(text: &str) -> String {
-    let (mut regex, mut is_in_reference) = (String::new(), false);
+pub(super) fn literal_regex(text: &str) -> String {
+    let mut regex = String::new();
+    let mut is_in_reference = false;
     for (index, c) in text.char_indices() {
         is_in_reference |= text[index..].starts_with("${");
         if !is_in_reference && r"\.+*?()|[]{}^$".contains(c) {

@@ -1,6 +1,6 @@
 //! Parses the `sigv4`, `azuread` and `google_iam` blocks of a `remote_write` entry.
 
-use super::{Reader, at_most_one, block, required};
+use super::{ClientReader, at_most_one, block, required};
 use crate::section::{Fields, Key, Section, key};
 use ringscrape_model::cloud::{AzureAd, AzureIdentity, AzureProof, SigV4};
 use ringscrape_model::http_client::{Auth, Secret};
@@ -42,12 +42,12 @@ pub(crate) const AZUREAD: Section = Section::new(
 const CLIENT_ID: Key = key("client_id", "UUID", "required").doc("The application's ID.");
 const TENANT_ID: Key = key("tenant_id", "text", "required").doc("The application's tenant.");
 
-pub(crate) const MANAGED: Section = Section::new(
+pub(crate) const MANAGED_IDENTITY: Section = Section::new(
     "managed_identity",
     &[key("client_id", "UUID", "the system-assigned one").doc("The identity to use.")],
 );
 
-pub(crate) const WORKLOAD: Section = Section::new(
+pub(crate) const WORKLOAD_IDENTITY: Section = Section::new(
     "workload_identity",
     &[
         CLIENT_ID,
@@ -108,12 +108,12 @@ const CLOUDS: [((&str, &str), &str); 3] = [
     ),
 ];
 
-const NOT_THE_NODE: &str = "cannot use the node's identity";
+const NODE_IDENTITY_REFUSAL: &str = "cannot use the node's identity";
 
-impl Reader<'_> {
+impl ClientReader<'_> {
     /// Reads the cloud authentication methods of an endpoint, each paired with its configuration
     /// key.
-    pub(super) fn clouds(self, endpoint: &Fields<'_>) -> Vec<(&'static str, Auth)> {
+    pub(super) fn cloud_auth_methods(self, endpoint: &Fields<'_>) -> Vec<(&'static str, Auth)> {
         let mut methods = Vec::new();
         if let Some(fields) = block(endpoint, &SIGV4) {
             methods.push(("sigv4", Auth::SigV4(Box::new(self.sigv4(&fields)))));
@@ -122,7 +122,7 @@ impl Reader<'_> {
             methods.push(("azuread", Auth::AzureAd(Box::new(settings))));
         }
         if let Some(fields) = block(endpoint, &GOOGLE_IAM) {
-            self.refuse_stored(endpoint, "google_iam", NOT_THE_NODE);
+            self.refuse_stored(endpoint, "google_iam", NODE_IDENTITY_REFUSAL);
             methods.push((
                 "google_iam",
                 Auth::GoogleIam(self.file(&fields, "credentials_file")),
@@ -141,24 +141,25 @@ impl Reader<'_> {
             );
         }
         let settings = SigV4 {
-            region: word(fields, "region", "-"),
+            region: restricted_text(fields, "region", "-"),
             keys: id.zip(secret),
             profile: fields.non_empty("profile").map(str::to_owned),
             role_arn: fields.non_empty("role_arn").map(str::to_owned),
             external_id,
-            service_name: word(fields, "service_name", "-").unwrap_or_else(|| "aps".to_owned()),
+            service_name: restricted_text(fields, "service_name", "-")
+                .unwrap_or_else(|| "aps".to_owned()),
             use_fips_sts_endpoint: fields.flag("use_fips_sts_endpoint").unwrap_or(false),
         };
         if settings.external_id.is_some() && settings.role_arn.is_none() {
             fields.refuse("external_id", "`external_id` needs `role_arn`");
         }
         if settings.profile.is_some() {
-            self.refuse_stored(fields, "profile", NOT_THE_NODE);
+            self.refuse_stored(fields, "profile", NODE_IDENTITY_REFUSAL);
         }
         if self.is_stored && (settings.keys.is_none() || settings.region.is_none()) {
             let message = format!(
                 "`sigv4` needs `region`, `access_key` and `secret_key` in stored configurations, \
-                 which {NOT_THE_NODE}"
+                 which {NODE_IDENTITY_REFUSAL}"
             );
             fields.refuse_at(fields.at, message);
         }
@@ -169,14 +170,14 @@ impl Reader<'_> {
         let cloud = fields.choice_or_empty("cloud", &CLOUDS);
         let (authority, domain) = cloud.unwrap_or(CLOUDS[0].0);
         let mut found = Vec::new();
-        if let Some(own) = block(fields, &MANAGED) {
+        if let Some(own) = block(fields, &MANAGED_IDENTITY) {
             let client_id = uuid(&own, "client_id");
-            found.push((MANAGED.path, AzureIdentity::Managed(client_id)));
+            found.push((MANAGED_IDENTITY.path, AzureIdentity::Managed(client_id)));
         }
-        if let Some(own) = block(fields, &WORKLOAD) {
+        if let Some(own) = block(fields, &WORKLOAD_IDENTITY) {
             uuid(&own, "tenant_id");
             let proof = AzureProof::Federated(self.file(&own, "token_file_path"));
-            found.push((WORKLOAD.path, application(&own, proof)));
+            found.push((WORKLOAD_IDENTITY.path, application(&own, proof)));
         }
         if let Some(own) = block(fields, &CERTIFICATE) {
             let path = required(&own, "certificate_path");
@@ -191,10 +192,17 @@ impl Reader<'_> {
             found.push((CERTIFICATE.path, application(&own, proof)));
         }
         if let Some(own) = block(fields, &SDK) {
-            found.push((SDK.path, AzureIdentity::Sdk(word(&own, "tenant_id", "-."))));
+            found.push((
+                SDK.path,
+                AzureIdentity::Sdk(restricted_text(&own, "tenant_id", "-.")),
+            ));
         }
         for (key, _) in &found {
-            self.refuse_stored(fields, key, &format!("{NOT_THE_NODE}: give `oauth`"));
+            self.refuse_stored(
+                fields,
+                key,
+                &format!("{NODE_IDENTITY_REFUSAL}: give `oauth`"),
+            );
         }
         if let Some(own) = block(fields, &OAUTH) {
             let secret = Secret::new(required(&own, "client_secret"));
@@ -207,7 +215,7 @@ impl Reader<'_> {
         }
         Some(AzureAd {
             authority,
-            scope: word(fields, "scope", " _:/.-")
+            scope: restricted_text(fields, "scope", " _:/.-")
                 .unwrap_or_else(|| format!("https://monitor.azure.{domain}//.default")),
             identity: at_most_one(fields, found)?,
         })
@@ -217,14 +225,15 @@ impl Reader<'_> {
 fn application(fields: &Fields<'_>, proof: AzureProof) -> AzureIdentity {
     AzureIdentity::Application {
         client_id: uuid(fields, "client_id").unwrap_or_else(|| required(fields, "client_id")),
-        tenant_id: word(fields, "tenant_id", "-.").unwrap_or_else(|| required(fields, "tenant_id")),
+        tenant_id: restricted_text(fields, "tenant_id", "-.")
+            .unwrap_or_else(|| required(fields, "tenant_id")),
         proof,
     }
 }
 
 /// Reads a value that may contain only letters, digits and the characters in `signs`, because it
 /// goes into a URL or header.
-fn word(fields: &Fields<'_>, key: &str, signs: &str) -> Option<String> {
+fn restricted_text(fields: &Fields<'_>, key: &str, signs: &str) -> Option<String> {
     let text = fields.non_empty(key)?;
     if !text
         .chars()

@@ -1,13 +1,13 @@
 //! Parses the TLS and proxy settings of an HTTP client or of its `oauth2` block.
 
-use super::{Reader, block, headers, keys};
+use super::{ClientReader, block, headers, keys};
 use crate::section::{Fields, not_supported};
 use ringscrape_model::http_client::{ProxyConfig, Secret, TlsConfig, TlsVersions};
 use tokio_rustls::rustls::pki_types::ServerName;
 
 const VERSIONS: [(u8, &str); 4] = [(10, "TLS10"), (11, "TLS11"), (12, "TLS12"), (13, "TLS13")];
 
-impl Reader<'_> {
+impl ClientReader<'_> {
     pub(super) fn tls(self, client: &Fields<'_>) -> TlsConfig {
         let Some(fields) = block(client, &keys::TLS) else {
             return TlsConfig::default();

@@ -1,6 +1,6 @@
 //! Parses and validates `http_headers` and `proxy_connect_header`.
 
-use super::{Reader, keys};
+use super::{ClientReader, keys};
 use crate::section::{Fields, texts};
 use crate::yaml::{Entry, Value};
 use ringscrape_model::http_client::{Header, Secret, Source, is_secret_header};
@@ -25,7 +25,7 @@ pub(crate) const RESERVED_HEADERS: [&str; 15] = [
 ];
 
 /// Further headers that `http_headers` may not set.
-const RESERVED_MORE: [&str; 5] = [
+const RESERVED_IN_HTTP_HEADERS: [&str; 5] = [
     "x-amz-content-sha256",
     "x-amz-date",
     "x-amz-security-token",
@@ -36,7 +36,7 @@ const RESERVED_MORE: [&str; 5] = [
 /// Headers that `proxy_connect_header` may not set, as they would change the meaning of CONNECT.
 const RESERVED_CONNECT: [&str; 3] = ["content-length", "host", "transfer-encoding"];
 
-impl Reader<'_> {
+impl ClientReader<'_> {
     pub(super) fn headers(self, client: &Fields<'_>) -> Vec<Header> {
         let mut headers = Vec::new();
         for entry in client.map("http_headers") {
@@ -44,7 +44,7 @@ impl Reader<'_> {
                 client,
                 "http_headers",
                 entry,
-                &[&RESERVED_HEADERS, &RESERVED_MORE],
+                &[&RESERVED_HEADERS, &RESERVED_IN_HTTP_HEADERS],
             );
             if matches!(entry.node.value, Value::Text(_) | Value::List(_)) {
                 let message = format!(
@@ -57,7 +57,7 @@ impl Reader<'_> {
             let fields = Fields::new(&entry.node, &keys::HEADER, client.problems);
             for key in ["values", "secrets", "files"] {
                 for text in fields.texts(key).unwrap_or_default() {
-                    check_line(&fields, key, text.trim());
+                    check_header_value(&fields, key, text.trim());
                     headers.push(Header {
                         name: entry.key.clone(),
                         value: match key {
@@ -82,7 +82,7 @@ pub(super) fn connect_headers(fields: &Fields<'_>) -> Vec<(String, Secret)> {
             Value::Null => {}
             Value::List(items) => {
                 for text in texts(KEY, items, fields.problems) {
-                    check_line(fields, KEY, text.trim());
+                    check_header_value(fields, KEY, text.trim());
                     headers.push((entry.key.clone(), Secret::new(text.trim())));
                 }
             }
@@ -118,7 +118,7 @@ pub(crate) fn name_problem(name: &str, reserved: &[&[&str]]) -> Option<String> {
 }
 
 /// Reports a problem with `key` if `text` is not a valid header value.
-pub(super) fn check_line(fields: &Fields<'_>, key: &str, text: &str) {
+pub(super) fn check_header_value(fields: &Fields<'_>, key: &str, text: &str) {
     if http::HeaderValue::from_str(text).is_err() {
         fields.refuse(
             key,

@@ -17,11 +17,11 @@ use std::path::Path;
 use std::sync::Arc;
 
 /// The lists of YAML keys that jobs, discovery configurations and endpoints all accept.
-pub(crate) const SHARED: &[&Section] = &[&keys::CLIENT, &keys::CONNECTION];
+pub(crate) const SHARED_SECTIONS: &[&Section] = &[&keys::CLIENT, &keys::CONNECTION];
 
 /// Whether `name` is an HTTP client key.
 pub(crate) fn is_client_key(name: &str) -> bool {
-    SHARED
+    SHARED_SECTIONS
         .iter()
         .flat_map(|section| section.keys)
         .any(|key| key.name == name)
@@ -30,15 +30,15 @@ pub(crate) fn is_client_key(name: &str) -> bool {
 
 /// Reads the HTTP client settings in one file or stored configuration.
 #[derive(Clone, Copy)]
-pub(crate) struct Reader<'a> {
+pub(crate) struct ClientReader<'a> {
     /// The base directory for relative paths.
     pub(crate) folder: &'a Path,
     pub(crate) is_stored: bool,
-    /// The files that may be named despite `is_stored`, each after its key.
+    /// The files that may be used despite `is_stored`, as pairs of a key and a path.
     allowed_files: &'a [(String, String)],
 }
 
-impl<'a> Reader<'a> {
+impl<'a> ClientReader<'a> {
     pub(crate) fn new(is_stored: bool, folder: &'a Path) -> Self {
         Self {
             folder,
@@ -47,7 +47,7 @@ impl<'a> Reader<'a> {
         }
     }
 
-    pub(crate) fn allowing(self, allowed_files: &'a [(String, String)]) -> Self {
+    pub(crate) fn with_allowed_files(self, allowed_files: &'a [(String, String)]) -> Self {
         Self {
             allowed_files,
             ..self
@@ -73,11 +73,12 @@ impl<'a> Reader<'a> {
 
     /// Reads the client settings of a remote-write endpoint.
     pub(crate) fn endpoint_client(self, fields: &Fields<'_>) -> Arc<HttpClientConfig> {
-        let mut methods = self.clouds(fields);
+        let mut methods = self.cloud_auth_methods(fields);
         if let Some(header) = fields.non_empty("authorization_header").map(str::trim) {
-            headers::check_line(fields, "authorization_header", header);
+            headers::check_header_value(fields, "authorization_header", header);
             let (kind, secret) = header.split_once(' ').unwrap_or(("", header));
-            let (kind, credentials) = (kind.to_owned(), Source::Inline(Secret::new(secret)));
+            let kind = kind.to_owned();
+            let credentials = Source::Inline(Secret::new(secret));
             let auth = Auth::Authorization { kind, credentials };
             methods.push(("authorization_header", auth));
         }
@@ -101,7 +102,7 @@ impl<'a> Reader<'a> {
             if kind.eq_ignore_ascii_case("basic") {
                 own.refuse("type", "`type` cannot be Basic: use `basic_auth`");
             }
-            headers::check_line(&own, "type", &kind);
+            headers::check_header_value(&own, "type", &kind);
             let credentials = self.token(&own, "credentials_file").unwrap_or_default();
             methods.push(("authorization", Auth::Authorization { kind, credentials }));
         }
@@ -141,7 +142,7 @@ impl<'a> Reader<'a> {
         let mut source = self.source(fields, file_key)?;
         if let Source::Inline(text) = &mut source {
             *text = Secret::new(text.expose().trim());
-            headers::check_line(fields, file_key.trim_end_matches("_file"), text.expose());
+            headers::check_header_value(fields, file_key.trim_end_matches("_file"), text.expose());
         }
         Some(source)
     }
@@ -156,7 +157,7 @@ impl<'a> Reader<'a> {
     /// this is where stored configurations are denied access to files.
     fn file_at(self, fields: &Fields<'_>, key: &'static str, path: &str) -> Source {
         let mut allowed = self.allowed_files.iter();
-        if !allowed.any(|one| one.0 == key && one.1 == path) {
+        if !allowed.any(|file| file.0 == key && file.1 == path) {
             self.refuse_stored(
                 fields,
                 key,

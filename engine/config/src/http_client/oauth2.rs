@@ -1,6 +1,6 @@
 //! Parses the `oauth2` block of an HTTP client.
 
-use super::{Reader, block, keys, required};
+use super::{ClientReader, block, keys, required};
 use crate::section::Fields;
 use crate::yaml::{Node, Value};
 use ringscrape_model::http_client::{Auth, Grant, JWT_BEARER, JwtAlgorithm, OAuth2, Secret};
@@ -12,7 +12,7 @@ const ALGORITHMS: [(JwtAlgorithm, &str); 3] = [
     (JwtAlgorithm::Rs512, "RS512"),
 ];
 
-impl Reader<'_> {
+impl ClientReader<'_> {
     pub(super) fn oauth2(self, client: &Fields<'_>) -> Option<Auth> {
         let fields = block(client, &keys::OAUTH2)?;
         let scopes = fields.texts("scopes").unwrap_or_default();

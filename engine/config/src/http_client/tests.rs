@@ -1,6 +1,6 @@
 //! Tests the error messages and hashes of HTTP client settings.
 
-use crate::{Config, endpoint_hash, read_instance, settings_hash};
+use crate::{Config, hash_endpoint, read_instance, settings_hash};
 use std::collections::HashSet;
 use std::path::Path;
 
@@ -87,7 +87,7 @@ fn the_digest_never_changes() {
 
 #[test]
 fn credentials_tell_endpoints_apart_and_paths_do_not_tell_jobs_apart() {
-    let of_endpoint = |keys| endpoint_hash(&file(&endpoint(keys)).unwrap().remote_write[0]);
+    let of_endpoint = |keys| hash_endpoint(&file(&endpoint(keys)).unwrap().endpoints()[0]);
     let all = [
         "",
         "bearer_token: a",

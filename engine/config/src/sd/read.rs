@@ -3,7 +3,7 @@
 
 use super::schema::{Check, Http, NOT_STORED, Schema, SdConfig, find};
 use super::settings::{Key, REQUIRED, Setting, Settings, Type};
-use crate::http_client::{self, Reader};
+use crate::http_client::{self, ClientReader};
 use crate::section::{Fields, Problems, Section};
 use crate::units::{parse_count, parse_duration_ms};
 use crate::yaml::{Entry, Node, Value};
@@ -13,11 +13,11 @@ use std::sync::Arc;
 // Sets of keys that a `*_sd_configs` entry may accept in addition to the keys of its discovery
 // mechanism.
 const NO_KEYS: Section = Section::new("", &[]);
-const CLIENT_KEYS: Section = NO_KEYS.sharing(http_client::SHARED);
+const CLIENT_KEYS: Section = NO_KEYS.sharing(http_client::SHARED_SECTIONS);
 
 /// Reads a job's discovery entries, sorted by kind so that the order of the job's keys does not
 /// matter.
-pub(crate) fn read(job: &Fields<'_>, reader: Reader<'_>) -> Vec<SdConfig> {
+pub(crate) fn read(job: &Fields<'_>, reader: ClientReader<'_>) -> Vec<SdConfig> {
     let mut configs = Vec::<SdConfig>::new();
     for name in job.entries().map(|entry| &entry.key) {
         let Some(schema) = find(name) else { continue };
@@ -32,7 +32,7 @@ pub(crate) fn read(job: &Fields<'_>, reader: Reader<'_>) -> Vec<SdConfig> {
 pub(crate) fn entry(
     schema: &'static Schema,
     node: &Node,
-    reader: Reader<'_>,
+    reader: ClientReader<'_>,
     problems: &Problems,
 ) -> SdConfig {
     let keys = schema.keys.concat();
@@ -69,10 +69,11 @@ fn names(keys: &[Key]) -> Vec<&'static str> {
     keys.iter().map(|key| key.name).collect()
 }
 
-fn settings(fields: &Fields<'_>, keys: &[Key], reader: Reader<'_>) -> Settings {
+fn settings(fields: &Fields<'_>, keys: &[Key], reader: ClientReader<'_>) -> Settings {
     let mut values = Vec::new();
     for key in keys {
-        let (name, problems_before) = (key.name, fields.problems.count());
+        let name = key.name;
+        let problems_before = fields.problems.count();
         let Some(value) = setting(fields, key, reader) else {
             if key.default == REQUIRED && fields.problems.count() == problems_before {
                 fields.refuse(name, format!("`{name}` is missing or empty"));
@@ -91,7 +92,7 @@ fn settings(fields: &Fields<'_>, keys: &[Key], reader: Reader<'_>) -> Settings {
 }
 
 /// Reads the value of one key. Returns `None` if it is empty, 0 or false.
-fn setting(fields: &Fields<'_>, key: &Key, reader: Reader<'_>) -> Option<Setting> {
+fn setting(fields: &Fields<'_>, key: &Key, reader: ClientReader<'_>) -> Option<Setting> {
     let name = key.name;
     let default = if key.default == REQUIRED {
         ""
@@ -166,7 +167,7 @@ fn setting(fields: &Fields<'_>, key: &Key, reader: Reader<'_>) -> Option<Setting
             let items = fields.list(name).filter(|items| !items.is_empty())?;
             let read = |item: &Node| match (&item.value, keys) {
                 (Value::Text(_), [Key { name: "path", .. }, ..]) => {
-                    nested(&under("path", item), keys)
+                    nested(&single_key_mapping("path", item), keys)
                 }
                 _ => nested(item, keys),
             };
@@ -176,7 +177,7 @@ fn setting(fields: &Fields<'_>, key: &Key, reader: Reader<'_>) -> Option<Setting
 }
 
 /// A mapping that has only `key`, with the value `node`.
-fn under(key: &str, node: &Node) -> Node {
+fn single_key_mapping(key: &str, node: &Node) -> Node {
     let entry = Entry {
         key: key.to_owned(),
         key_at: node.at,

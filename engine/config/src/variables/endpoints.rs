@@ -8,7 +8,7 @@ use crate::endpoint_identity::identity;
 use crate::yaml::{Entry, Node, Value};
 
 impl Variables {
-    /// Names such endpoints in every `remote_write` below `node`.
+    /// Generates a name for each endpoint below `node` whose URL has a variable in its query.
     pub(super) fn name_endpoints(&self, node: &mut Node) {
         match &mut node.value {
             Value::Null | Value::Text(_) => {}
@@ -17,7 +17,7 @@ impl Variables {
                 for entry in entries {
                     match (entry.key.as_str(), &mut entry.node.value) {
                         ("remote_write", Value::List(endpoints)) => {
-                            endpoints.iter_mut().for_each(|one| self.name(one));
+                            endpoints.iter_mut().for_each(|node| self.name(node));
                         }
                         _ => self.name_endpoints(&mut entry.node),
                     }
@@ -31,7 +31,8 @@ impl Variables {
         else {
             return;
         };
-        let (at, value) = (endpoint.at, Value::Text(name));
+        let at = endpoint.at;
+        let value = Value::Text(name);
         entries.push(Entry {
             key: "name".to_owned(),
             key_at: at,
@@ -54,7 +55,7 @@ impl Variables {
         let shown = Vec::from_iter(query.split('&').map(hide)).join("&");
         let mut headers = Vec::new();
         if let Some(Value::Map(entries)) = endpoint.child("headers").map(|all| &all.value) {
-            let pair = |one: &Entry| Some((one.key.clone(), text(&one.node)?.to_owned()));
+            let pair = |entry: &Entry| Some((entry.key.clone(), text(&entry.node)?.to_owned()));
             headers.extend(entries.iter().filter_map(pair));
         }
         (shown != query).then(|| identity(&format!("{start}?{shown}"), &headers))

@@ -1,5 +1,5 @@
 //! Replaces `${VAR}`, `${VAR:-default}` and `${VAR:?}` in a file's values (`--config.expand-env`),
-//! and names references that are left as they are.
+//! and reports the references that are not replaced.
 //!
 //! The file is parsed first, so a variable's value is always one text and never YAML. The forms are
 //! those of Grafana Agent's documentation of static mode, "Variable substitution".
@@ -18,17 +18,19 @@ const INSERTED_BYTES_MAX: usize = 16 << 20;
 const REFERENCE_BYTES_MAX: usize = 2 << 10;
 /// The most notes about one file.
 const NOTES_MAX: usize = 20;
-/// Shorter values also occur in messages by chance, and are hidden only where they are the subject.
-const DISTINCT_BYTES_MIN: usize = 8;
+/// Values of at least this length are redacted anywhere in a message. Shorter ones also occur by
+/// chance, so they are redacted only in messages about them.
+const REDACTED_BYTES_MIN: usize = 8;
 /// Private-use characters that stand for the braces of a reference while a file is parsed.
-const MASKS: [char; 2] = ['\u{f8f0}', '\u{f8f1}'];
+const BRACE_PLACEHOLDERS: [char; 2] = ['\u{f8f0}', '\u{f8f1}'];
 
-/// What the note on a variable without a value says of it.
-pub(crate) const UNSET: &str = "is empty, as it is not set";
+/// The end of the note about a variable that is not set.
+pub(crate) const UNSET_NOTE: &str = "is empty, as it is not set";
 
 pub(crate) type Lookup<'a> = &'a dyn Fn(&str) -> Option<String>;
 
-/// Reads the environment. Shells and systemd do not export `HOSTNAME`, so the kernel's stands in.
+/// Reads an environment variable. Shells and systemd do not export `HOSTNAME`, so the kernel's host
+/// name is its fallback.
 pub fn of_process(name: &str) -> Option<String> {
     let of_kernel = || std::fs::read_to_string("/proc/sys/kernel/hostname").ok();
     match std::env::var(name) {
@@ -38,9 +40,9 @@ pub fn of_process(name: &str) -> Option<String> {
     }
 }
 
-/// What stands between `${` and `}`.
+/// A parsed `${...}` reference.
 struct Reference<'a> {
-    /// Empty for a group of a relabelling rule, such as `${1}`.
+    /// The variable's name; empty for a capture group of a relabelling rule, such as `${1}`.
     name: &'a str,
     /// What follows the name, such as `:-default`.
     rest: &'a str,
@@ -81,17 +83,18 @@ impl<'a> Reference<'a> {
 /// As [`yaml::parse`].
 pub fn parse_with_references(text: &str) -> Result<Node, (At, String)> {
     yaml::parse(text).or_else(|problem| {
-        if !text.contains("${") || text.contains(MASKS) {
+        if !text.contains("${") || text.contains(BRACE_PLACEHOLDERS) {
             return Err(problem);
         }
-        let (mut masked, mut rest) = (String::new(), text);
+        let mut masked = String::new();
+        let mut rest = text;
         while let Some(start) = rest.find("${") {
             let bytes = Reference::at(&rest[start..]).map_or(0, |found| found.bytes);
             let (before, after) = rest.split_at(start + bytes.max(1));
             masked.push_str(&before[..start]);
             masked.extend(before[start..].chars().map(|c| match c {
-                '{' => MASKS[0],
-                '}' => MASKS[1],
+                '{' => BRACE_PLACEHOLDERS[0],
+                '}' => BRACE_PLACEHOLDERS[1],
                 other => other,
             }));
             rest = after;
@@ -103,7 +106,10 @@ pub fn parse_with_references(text: &str) -> Result<Node, (At, String)> {
 }
 
 fn unmask(node: &mut Node) {
-    let unmasked = |text: &str| text.replace(MASKS[0], "{").replace(MASKS[1], "}");
+    let unmasked = |text: &str| {
+        text.replace(BRACE_PLACEHOLDERS[0], "{")
+            .replace(BRACE_PLACEHOLDERS[1], "}")
+    };
     match &mut node.value {
         Value::Null => {}
         Value::Text(text) => *text = unmasked(text),
@@ -151,7 +157,7 @@ fn walk(node: &mut Node, context: Context<'_>, visit: &mut dyn FnMut(&mut Node, 
 }
 
 /// The references in a text that begin with `sign` and `{`, each with its name.
-fn names<'a>(text: &'a str, sign: &'a str, context: Context<'a>) -> Vec<&'a str> {
+fn referenced_names<'a>(text: &'a str, sign: &'a str, context: Context<'a>) -> Vec<&'a str> {
     let found = text.match_indices(sign).filter_map(|(start, _)| {
         if sign == "${" {
             let reference = Reference::at(&text[start..])?;
@@ -176,7 +182,7 @@ pub fn has_references(root: &Node) -> bool {
     let mut found = false;
     walk(&mut root.clone(), Context::default(), &mut |node, at| {
         if let Value::Text(text) = &node.value {
-            found |= !names(text, "${", Context { key: "", ..at }).is_empty();
+            found |= !referenced_names(text, "${", Context { key: "", ..at }).is_empty();
         }
     });
     found
@@ -190,7 +196,7 @@ pub(crate) struct Variables {
     /// The values of those that are set.
     values: BTreeMap<String, String>,
     /// The positions of values with a reference that was not replaced.
-    left: BTreeSet<At>,
+    unreplaced: BTreeSet<At>,
     /// Each `url` as it was before its references were replaced.
     written_urls: BTreeMap<At, String>,
     inserted_bytes: usize,
@@ -206,7 +212,8 @@ pub(crate) struct Expansion<'a> {
 }
 
 impl Variables {
-    /// Replaces the references below `root`. Without an `expansion` they are only named.
+    /// Replaces the references below `root`. Without an `expansion`, they are only reported in
+    /// notes.
     pub(crate) fn read(
         root: &mut Node,
         expansion: Option<Expansion<'_>>,
@@ -217,7 +224,7 @@ impl Variables {
             let Value::Text(text) = &node.value else {
                 return;
             };
-            for name in names(text, "%{", context) {
+            for name in referenced_names(text, "%{", context) {
                 let note = format!(
                     "`%{{{name}}}` is vmagent's way to name a variable, and is not replaced: run \
                      `ringscrape convert vmagent`, or write `${{{name}}}` and give \
@@ -234,10 +241,10 @@ impl Variables {
                     text => Value::Text(text),
                 };
             } else if !context.is_external_label {
-                for name in names(text, "${", context) {
+                for name in referenced_names(text, "${", context) {
                     let note = format!("`${{{name}}}` is not replaced without --config.expand-env");
                     variables.note(node.at, note);
-                    variables.left.insert(node.at);
+                    variables.unreplaced.insert(node.at);
                 }
             }
         });
@@ -273,7 +280,8 @@ impl Variables {
                 text = after;
                 continue;
             }
-            let reference = Reference::at(text).filter(|one| one.is_variable(context.regex));
+            let reference =
+                Reference::at(text).filter(|reference| reference.is_variable(context.regex));
             let Some(Reference { name, rest, bytes }) = reference else {
                 out.push('$');
                 text = &text[1..];
@@ -285,7 +293,8 @@ impl Variables {
             }
             let value = (expansion.lookup)(name);
             let form = rest.strip_prefix(':').unwrap_or(rest);
-            let (default, required) = (form.strip_prefix(['-', '=']), form.strip_prefix('?'));
+            let default = form.strip_prefix(['-', '=']);
+            let required = form.strip_prefix('?');
             if default.or(required).is_none() && !rest.is_empty() {
                 let key = context.key;
                 let message = format!(
@@ -313,7 +322,7 @@ impl Variables {
                 continue;
             }
             match &value {
-                None => self.note(at, format!("`${{{name}}}` {UNSET}")),
+                None => self.note(at, format!("`${{{name}}}` {UNSET_NOTE}")),
                 Some(value) if context.is_external_label => out += &value.replace('$', "$$"),
                 Some(value) => out += value,
             }
@@ -334,14 +343,14 @@ impl Variables {
         self.replaced.contains_key(&at)
     }
 
-    /// Names the variables behind `problems`, and takes their values out of the messages, which the
-    /// API shows after a failed reload.
+    /// Adds to `problems` the names of the variables that caused them, and redacts those variables'
+    /// values, because the API shows the messages after a failed reload.
     pub(crate) fn explain(&self, mut problems: Vec<Problem>) -> Vec<Problem> {
         let mut distinct = Vec::new();
         for (name, value) in self
             .values
             .iter()
-            .filter(|one| one.1.len() >= DISTINCT_BYTES_MIN)
+            .filter(|value| value.1.len() >= REDACTED_BYTES_MIN)
         {
             let quoted = format!("{value:?}");
             distinct.push((quoted[1..quoted.len() - 1].to_owned(), name));
@@ -352,7 +361,7 @@ impl Variables {
             for (value, name) in &distinct {
                 *message = message.replace(value, &format!("${{{name}}}"));
             }
-            if self.left.contains(at) && !message.contains("--config.expand-env") {
+            if self.unreplaced.contains(at) && !message.contains("--config.expand-env") {
                 message.push_str("; variables are replaced only with --config.expand-env");
             }
             for name in self.replaced.get(at).into_iter().flatten() {

@@ -1,4 +1,4 @@
-//! Tests which endpoints send the log of another node, and by which rules.
+//! Tests which endpoints send the WAL of another node, and by which rules.
 
 use super::*;
 use ringscrape_config::Config;
@@ -7,14 +7,14 @@ const SECRET: &str = "{source_labels: [__name__], regex: secret, action: drop}";
 const BULK: &str = "{if: '{job=\"bulk\"}', regex: [a, b], action: drop_metrics}";
 const RENAME: &str = "{action: graphite, match: '*', labels: {__name__: x_$1}}";
 
-fn endpoint(global: &str, settings: &str) -> [Arc<Endpoint>; 1] {
+fn endpoint(global: &str, settings: &str) -> [Arc<EndpointConfig>; 1] {
     let text =
         format!("global: {{{global}}}\nremote_write: [{{url: 'http://r/', name: n, {settings}}}]");
     let config = Config::parse("/r.yml".as_ref(), &text, &|_| None);
-    [config.unwrap().remote_write.remove(0)]
+    [config.unwrap().endpoints().remove(0)]
 }
 
-fn with_rules(rules: &[&str]) -> [Arc<Endpoint>; 1] {
+fn with_rules(rules: &[&str]) -> [Arc<EndpointConfig>; 1] {
     let rules = rules.join(", ");
     endpoint(
         "",
@@ -22,17 +22,17 @@ fn with_rules(rules: &[&str]) -> [Arc<Endpoint>; 1] {
     )
 }
 
-/// The manifest of a log with this endpoint, as it arrives at a peer.
-fn written_by(own: &[Arc<Endpoint>; 1]) -> Manifest {
-    let manifest = Manifest {
-        endpoints: [(own[0].identity.clone(), endpoint_hash(&own[0]))].into(),
-        ..Manifest::default()
+/// The manifest of a WAL with this endpoint, as it arrives at a peer.
+fn written_by(local: &[Arc<EndpointConfig>; 1]) -> WalManifest {
+    let manifest = WalManifest {
+        endpoints: [(local[0].identity.clone(), hash_endpoint(&local[0]))].into(),
+        ..WalManifest::default()
     };
-    serde_json::from_value(serde_json::json!(manifest.passed_on(own))).unwrap()
+    serde_json::from_value(serde_json::json!(manifest.for_next_adopter(local))).unwrap()
 }
 
-fn senders(manifest: &Manifest, own: &[Arc<Endpoint>]) -> Vec<Arc<Endpoint>> {
-    manifest.senders(own).into_values().collect()
+fn senders(manifest: &WalManifest, local: &[Arc<EndpointConfig>]) -> Vec<Arc<EndpointConfig>> {
+    manifest.sending_endpoints(local).into_values().collect()
 }
 
 #[test]
@@ -46,24 +46,24 @@ fn new_rules_apply_only_where_they_cannot_let_a_series_out() {
     ];
     for [writer, adopter, expected] in cases.map(|case| case.map(with_rules)) {
         let mut manifest = written_by(&writer);
-        assert!(manifest.check(&adopter));
+        assert!(manifest.verify_rules(&adopter));
         assert_eq!(senders(&manifest, &adopter), expected);
-        let next = manifest.passed_on(&adopter);
+        let next = manifest.for_next_adopter(&adopter);
         assert_eq!(senders(&next, &with_rules(&[])), writer);
-        assert!(next.destinations[0].is_sent_alike_by(&expected[0]));
+        assert!(next.destinations[0].sends_same_series_as(&expected[0]));
     }
 }
 
 #[test]
-fn a_log_keeps_its_external_labels() {
-    let [a, b] = ["a", "b"].map(|it| endpoint(&format!("external_labels: {{pod: {it}}}"), ""));
+fn a_wal_keeps_its_external_labels() {
+    let [a, b] = ["a", "b"].map(|pod| endpoint(&format!("external_labels: {{pod: {pod}}}"), ""));
     let mut manifest = written_by(&a);
-    assert!(manifest.check(&b));
+    assert!(manifest.verify_rules(&b));
     assert_eq!(senders(&manifest, &b), a);
 }
 
 #[test]
-fn a_log_is_not_sent_for_another_tenant_or_user() {
+fn a_wal_is_not_sent_for_another_tenant_or_user() {
     for (settings, expected) in [
         ("bearer_token: tN", true),
         ("downsampling_interval: Nm", true),
@@ -71,9 +71,9 @@ fn a_log_is_not_sent_for_another_tenant_or_user() {
         ("basic_auth: {username: uN}", false),
         ("tenant: {label: lN}", false),
     ] {
-        let [old, new] = ["1", "2"].map(|it| endpoint("", &settings.replace('N', it)));
+        let [old, new] = ["1", "2"].map(|digit| endpoint("", &settings.replace('N', digit)));
         let mut manifest = written_by(&old);
-        assert!(manifest.check(&new), "{settings}");
+        assert!(manifest.verify_rules(&new), "{settings}");
         assert_eq!(!senders(&manifest, &new).is_empty(), expected, "{settings}");
     }
 }
@@ -87,26 +87,26 @@ const OWNERS: [&str; 3] = [
 #[test]
 fn a_kept_backlog_stays_with_its_tenant_and_user_over_many_adopters() {
     for settings in OWNERS {
-        let [old, new] = ["1", "2"].map(|it| endpoint("", &settings.replace('N', it)));
-        let told = endpoint("", &(settings.replace('N', "2") + ", former_names: [n]"));
+        let [old, new] = ["1", "2"].map(|digit| endpoint("", &settings.replace('N', digit)));
+        let with_former_name = endpoint("", &(settings.replace('N', "2") + ", former_names: [n]"));
         let mut manifest = written_by(&old);
-        assert_eq!(senders(&manifest, &told).len(), 1, "{settings}");
+        assert_eq!(senders(&manifest, &with_former_name).len(), 1, "{settings}");
         for adopter in [&new[..], &[], &new] {
-            manifest = manifest.passed_on(adopter);
+            manifest = manifest.for_next_adopter(adopter);
             manifest.orphans.insert("n".to_owned());
             assert!(manifest.endpoints.is_empty(), "{settings}");
             assert_eq!(senders(&manifest, &new), [], "{settings}");
             assert_eq!(senders(&manifest, &old), old, "{settings}");
-            assert_eq!(senders(&manifest, &told).len(), 1, "{settings}");
+            assert_eq!(senders(&manifest, &with_former_name).len(), 1, "{settings}");
         }
     }
 }
 
 #[test]
-fn a_log_with_the_backlogs_of_two_tenants_gives_each_its_own() {
-    let [old, new] = ["1", "2"].map(|it| endpoint("", &OWNERS[0].replace('N', it)));
+fn a_wal_with_the_backlogs_of_two_tenants_gives_each_its_own() {
+    let [old, new] = ["1", "2"].map(|digit| endpoint("", &OWNERS[0].replace('N', digit)));
     let mut reloaded = new.clone();
-    let known = Destination::remember(&Destination::of_all(&old), &mut reloaded);
+    let known = Destination::assign_and_remember(&Destination::of_all(&old), &mut reloaded);
     let now = ringscrape_cluster::Now {
         unix_ms: 0,
         monotonic_ms: 0,
@@ -116,18 +116,22 @@ fn a_log_with_the_backlogs_of_two_tenants_gives_each_its_own() {
     let mut manifest = writer.manifests("log", |_| true, known, now)["log"].clone();
     manifest.orphans.insert("n".to_owned());
     for (adopter, name) in [(old, "n"), (new, "n [backlog 2]")] {
-        assert_eq!(Vec::from_iter(manifest.senders(&adopter).keys()), [name]);
+        assert_eq!(
+            Vec::from_iter(manifest.sending_endpoints(&adopter).keys()),
+            [name]
+        );
     }
 }
 
 #[test]
 fn a_backlog_of_an_unknown_tenant_is_sent_only_if_the_operator_says_so() {
-    let mut manifest = Manifest::default();
+    let mut manifest = WalManifest::default();
     manifest.orphans.insert("n".to_owned());
-    let [plain, told] = ["", "former_names: [n]"].map(|it| endpoint("", it));
+    let [plain, with_former_name] =
+        ["", "former_names: [n]"].map(|settings| endpoint("", settings));
     assert_eq!(senders(&manifest, &plain), []);
-    assert_eq!(senders(&manifest.passed_on(&plain), &plain), []);
-    assert_eq!(senders(&manifest, &told).len(), 1);
+    assert_eq!(senders(&manifest.for_next_adopter(&plain), &plain), []);
+    assert_eq!(senders(&manifest, &with_former_name).len(), 1);
 }
 
 #[test]
@@ -135,40 +139,43 @@ fn the_rules_of_an_older_release_are_recognised_at_the_start_of_the_new_ones() {
     let writer = with_rules(&[SECRET]);
     let mut manifest = written_by(&writer);
     manifest.rules.clear();
-    assert!(!manifest.check(&with_rules(&[BULK])));
-    assert!(manifest.check(&with_rules(&[SECRET, BULK])));
+    assert!(!manifest.verify_rules(&with_rules(&[BULK])));
+    assert!(manifest.verify_rules(&with_rules(&[SECRET, BULK])));
     assert_eq!(senders(&manifest, &with_rules(&[])), writer);
 }
 
 #[test]
-fn a_log_with_a_rule_of_a_newer_release_is_not_sent() {
+fn a_wal_with_a_rule_of_a_newer_release_is_not_sent() {
     let text = serde_json::to_string(&written_by(&with_rules(&[SECRET]))).unwrap();
     let manifest = serde_json::from_str(&text.replace("drop", "hide")).unwrap();
     assert_eq!(senders(&manifest, &with_rules(&[])), []);
 }
 
 #[test]
-fn the_log_of_a_stored_endpoint_is_sent_only_with_equal_settings() {
+fn the_wal_of_a_stored_endpoint_is_sent_only_with_equal_settings() {
     let named = |password: &str, identity: &str, former: &[&str]| {
         let [one] = endpoint(
             "",
             &format!("basic_auth: {{username: u, password: {password}}}"),
         );
-        Arc::new(Endpoint {
+        Arc::new(EndpointConfig {
             identity: identity.to_owned(),
-            former_identities: former.iter().map(|it| it.to_string()).collect(),
-            ..Endpoint::clone(&one)
+            former_identities: former.iter().map(|name| name.to_string()).collect(),
+            ..EndpointConfig::clone(&one)
         })
     };
-    let (first, second) = ("r #0000000000000001", "r #0000000000000002");
-    let senders = |name: &str, own: &[_]| senders(&written_by(&[named("one", name, &[])]), own);
-    let (heir, lent) = (named("two", second, &[first]), named("two", first, &[]));
-    assert_eq!(senders(first, &[heir.clone(), lent]), []);
-    let (old, returned) = (named("one", first, &[]), named("one", first, &[second]));
+    let first = "r #0000000000000001";
+    let second = "r #0000000000000002";
+    let senders = |name: &str, local: &[_]| senders(&written_by(&[named("one", name, &[])]), local);
+    let successor = named("two", second, &[first]);
+    let lent = named("two", first, &[]);
+    assert_eq!(senders(first, &[successor.clone(), lent]), []);
+    let old = named("one", first, &[]);
+    let returned = named("one", first, &[second]);
     let plus = named("one", &format!("{first}+"), &[]);
-    for (of_log, own) in [(&old, &plus), (&plus, &old), (&old, &returned)] {
-        let own = [heir.clone(), own.clone()];
-        assert_eq!(senders(&of_log.identity, &own), [Arc::clone(of_log)]);
+    for (of_wal, local) in [(&old, &plus), (&plus, &old), (&old, &returned)] {
+        let local = [successor.clone(), local.clone()];
+        assert_eq!(senders(&of_wal.identity, &local), [Arc::clone(of_wal)]);
     }
     let of_file = [named("two", "now", &["before"])];
     assert_eq!(senders("before", &of_file), of_file);
@@ -176,11 +183,14 @@ fn the_log_of_a_stored_endpoint_is_sent_only_with_equal_settings() {
 
 #[test]
 fn a_backlog_that_was_renamed_on_its_adopter_keeps_its_tenant() {
-    let [old, new] = ["1", "2"].map(|it| endpoint("", &OWNERS[0].replace('N', it)));
+    let [old, new] = ["1", "2"].map(|digit| endpoint("", &OWNERS[0].replace('N', digit)));
     let mut manifest = written_by(&old);
     manifest.orphans.insert("m".to_owned());
-    for (mut own, is_sent) in [(old, true), (new, false)] {
-        Arc::make_mut(&mut own[0]).identity = "m".to_owned();
-        assert_eq!(manifest.senders(&own).contains_key("m"), is_sent);
+    for (mut local, is_sent) in [(old, true), (new, false)] {
+        Arc::make_mut(&mut local[0]).identity = "m".to_owned();
+        assert_eq!(
+            manifest.sending_endpoints(&local).contains_key("m"),
+            is_sent
+        );
     }
 }

@@ -1,76 +1,85 @@
-//! Gives the unsent logs of a stopping node to its peers, so that its disk can be thrown away.
+//! Gives the unsent WALs of a stopping node to its peers, so that its disk can be thrown away.
 //!
-//! A log is given up only once a peer has it on disk, and every node can learn of that. If anything
-//! fails, it stays here. At worst both nodes send it.
+//! A WAL is discarded only once a peer has it on disk, and every node can learn of that. If
+//! anything fails, the WAL stays here. At worst both nodes send it.
 
-use super::{AfterSave, Custody, Log, MembersFor, OWN, Pending};
-use crate::effects::{Effect, Member, Note, Reply, Ticket};
-use crate::marks::id_at;
-use crate::protocol::{LogId, MovedLog, Notice, Source};
+use super::{AfterSave, Custody, MemberListPurpose, OWN_WAL, Pending, WalState};
+use crate::effects::{Effect, LogEvent, Member, Reply, Ticket};
+use crate::marks::fence_id_at;
+use crate::protocol::{MovedWal, StopNotice, WalId, WalLocation};
 use ringscrape_cluster::Now;
 use std::cmp::Reverse;
 use std::collections::BTreeSet;
 
-/// The most peers that are asked to adopt a log.
+/// The most peers that are asked to adopt a WAL.
 const OFFERS_MAX: usize = 5;
 /// After copying for this long, a node expects to be killed before it is done.
 const SLOW_MOVE_MS: u64 = 15_000;
 
-/// The node's own log, if it has unsent samples.
+/// The node's own WAL, if it has unsent samples.
 #[derive(Debug)]
-pub struct OwnLog {
-    /// The id that it gets as an adopted log: 16 random hexadecimal digits.
+pub struct OwnWal {
+    /// The id that the WAL gets on its adopter: 16 random hexadecimal digits.
     pub id: String,
     /// The targets that stay with this node, such as those of jobs without clustering.
-    pub kept: Vec<u64>,
+    pub retained_keys: Vec<u64>,
 }
 
-/// The logs that are left to move, from the last to the first.
+/// The progress of a stopping node in giving its WALs to peers.
 #[derive(Debug)]
 pub(super) struct Departure {
     ticket: Ticket,
-    logs: Vec<(LogId, String)>,
-    kept: Vec<u64>,
+    /// The WALs that are still to be moved, each with its id on the adopter. The last one moves
+    /// next.
+    wals: Vec<(WalId, String)>,
+    retained_keys: Vec<u64>,
     have_all_moved: bool,
 }
 
-/// The log that is being moved.
+/// The WAL that is being moved to a peer, and the departure that continues afterwards.
 #[derive(Debug)]
-pub(super) struct Move {
+pub(super) struct WalMove {
     departure: Departure,
-    log: LogId,
+    wal: WalId,
+    /// The id that the WAL gets on its adopter.
     id: String,
 }
 
-/// What follows once a notice is told.
+/// The step to take once a notice has been broadcast.
 #[derive(Debug)]
-pub(super) enum AfterTell {
+pub(super) enum AfterBroadcast {
     Nothing,
     Finish(Ticket),
-    /// Give up the log that has made this move.
-    GiveUp(Box<(Move, MovedLog)>),
+    /// Save this move and discard the local copy of the WAL, if all required nodes have confirmed
+    /// the notice.
+    DiscardWal(Box<(WalMove, MovedWal)>),
 }
 
 impl Custody {
-    /// Moves the adopted logs and the node's `own` to peers, and tells all nodes what became of
-    /// them. The shards must have stopped. The process may end once the ticket is finished.
-    pub fn depart(&mut self, own: Option<OwnLog>, now: Now) -> Ticket {
+    /// Moves the adopted WALs and the node's own WAL to peers, and tells all nodes what became of
+    /// them. The shards must have stopped. The process may exit once the ticket is finished.
+    pub fn depart(&mut self, own_wal: Option<OwnWal>, now: Now) -> Ticket {
         self.now = now;
-        let ticket = self.ticket();
-        // The node's own log goes last. It may wait for the adopted ones, so its copy must have
-        // their new places.
-        let mut logs = Vec::from_iter(own.iter().map(|own| (OWN, own.id.clone())));
-        logs.extend((self.logs.keys().flatten()).map(|id| (Some(id.clone()), id.clone())));
-        if logs.is_empty() {
-            let node = self.me.clone();
-            self.tell_last(Notice::Left { node }, ticket);
+        let ticket = self.new_ticket();
+        // The node's own WAL moves last. Its fences may wait for the adopted WALs, so its copy must
+        // have their new locations.
+        let mut wals = Vec::from_iter(own_wal.iter().map(|wal| (OWN_WAL, wal.id.clone())));
+        wals.extend(
+            self.wals
+                .keys()
+                .flatten()
+                .map(|id| (Some(id.clone()), id.clone())),
+        );
+        if wals.is_empty() {
+            let node = self.node_name.clone();
+            self.broadcast_and_finish(StopNotice::Left { node }, ticket);
             return ticket;
         }
         self.slow_move_ms = Some(now.monotonic_ms + SLOW_MOVE_MS);
-        self.move_next(Departure {
+        self.move_next_wal(Departure {
             ticket,
-            logs,
-            kept: own.map(|own| own.kept).unwrap_or_default(),
+            wals,
+            retained_keys: own_wal.map(|wal| wal.retained_keys).unwrap_or_default(),
             have_all_moved: true,
         });
         ticket
@@ -78,232 +87,255 @@ impl Custody {
 
     /// Tells all nodes that unsent samples stay on this disk, so that they do not take the stop for
     /// a crash.
-    pub fn stay(&mut self, now: Now) -> Ticket {
+    pub fn announce_wals_stay(&mut self, now: Now) -> Ticket {
         self.now = now;
-        let (ticket, node) = (self.ticket(), self.me.clone());
-        self.tell_last(Notice::Stays { node }, ticket);
+        let ticket = self.new_ticket();
+        let node = self.node_name.clone();
+        self.broadcast_and_finish(StopNotice::Stays { node }, ticket);
         ticket
     }
 
-    /// Only the supervisor knows the grace period, so copying goes on until it ends the process.
+    /// If copying is slow, logs a warning and tells the peers that the WALs may stay on this disk.
+    /// Only the supervisor knows the grace period, so copying goes on until it kills the process.
     pub(super) fn warn_if_slow(&mut self) {
-        if (self.slow_move_ms.take_if(|at| *at <= self.now.monotonic_ms)).is_some() {
-            self.effects.push(Effect::Note(Note::SlowMove));
-            let node = self.me.clone();
-            self.tell_all(Notice::Stays { node }, AfterTell::Nothing);
+        if self
+            .slow_move_ms
+            .take_if(|at| *at <= self.now.monotonic_ms)
+            .is_some()
+        {
+            self.effects.push(Effect::Log(LogEvent::SlowWalMove));
+            let node = self.node_name.clone();
+            self.broadcast_notice(StopNotice::Stays { node }, AfterBroadcast::Nothing);
         }
     }
 
-    pub(super) fn move_next(&mut self, mut departure: Departure) {
-        let Some((log, id)) = departure.logs.pop() else {
-            let node = self.me.clone();
+    pub(super) fn move_next_wal(&mut self, mut departure: Departure) {
+        let Some((wal, id)) = departure.wals.pop() else {
+            let node = self.node_name.clone();
             self.slow_move_ms = None;
             return match departure.have_all_moved {
-                true => self.finish(departure.ticket, Reply::Done),
-                false => self.tell_last(Notice::Stays { node }, departure.ticket),
+                true => self.finish_ticket(departure.ticket, Reply::Done),
+                false => self.broadcast_and_finish(StopNotice::Stays { node }, departure.ticket),
             };
         };
-        self.list_members(MembersFor::Offer(Move { departure, log, id }));
+        self.list_members(MemberListPurpose::OfferWal(WalMove { departure, wal, id }));
     }
 
-    pub(super) fn choose_adopters(&mut self, moving: Move, members: &[Member]) {
-        let active = members.iter().filter(|one| one.is_active);
-        let mut peers = Vec::from_iter(active.take(OFFERS_MAX).map(|one| one.name.clone()));
-        // A rollout would otherwise often leave all logs on one node, and the others idle.
-        peers.sort_by_cached_key(|node| self.room_on(node));
+    pub(super) fn choose_adopters(&mut self, wal_move: WalMove, members: &[Member]) {
+        let active = members.iter().filter(|member| member.is_active);
+        let mut peers = Vec::from_iter(active.take(OFFERS_MAX).map(|member| member.name.clone()));
+        // A rollout would otherwise often leave all WALs on one node, and the others idle.
+        peers.sort_by_cached_key(|node| self.spare_capacity_rank(node));
         let peers = peers.into_iter().map(|node| (node, false)).collect();
-        self.save_then(&moving.log.clone(), AfterSave::Offer(moving, peers));
+        self.save_fences_then(&wal_move.wal.clone(), AfterSave::OfferWal(wal_move, peers));
     }
 
-    /// Ranks a peer by what this node has heard: the fewer logs it has adopted, and the later it
-    /// has given its own away, the less it has to send.
-    fn room_on(&self, node: &str) -> impl Ord + use<> {
-        let (mut logs, mut emptied_ms) = (BTreeSet::new(), None);
+    /// Ranks a peer as an adopter, by the notices that this node has received. The fewer WALs it
+    /// has adopted, and the more recently it has given one away, the less it has to send and the
+    /// higher it ranks.
+    fn spare_capacity_rank(&self, node: &str) -> impl Ord + use<> {
+        let mut wals = BTreeSet::new();
+        let mut emptied_ms = None;
         for (at_ms, notice) in self.notices() {
-            if let Notice::Moved { from, to } = notice {
-                logs.remove(from);
-                logs.insert(to);
+            if let StopNotice::Moved { from, to } = notice {
+                wals.remove(from);
+                wals.insert(to);
                 emptied_ms = emptied_ms.max((from.node == node).then_some(*at_ms));
             }
         }
-        let adopted = logs.iter().filter(|log| log.node == node).count();
+        let adopted = wals.iter().filter(|wal| wal.node == node).count();
         (Reverse(adopted), emptied_ms)
     }
 
-    /// Copies the log to one of `peers`, which are asked from the last to the first. One that
-    /// lacks an endpoint is asked again after all others, and may then keep that backlog.
-    pub(super) fn offer(&mut self, moving: Move, mut peers: Vec<(String, bool)>) {
-        let Some((node, may_keep)) = peers.pop() else {
-            (self.effects).push(Effect::Note(Note::NotAdopted(moving.log.clone())));
-            return self.keep(moving);
+    /// Offers the WAL to the last of `peers`. A peer that refuses because it does not have one of
+    /// the WAL's endpoints is asked again after all others, with its flag set. It may then adopt
+    /// the WAL and just store that endpoint's backlog.
+    pub(super) fn offer_wal(&mut self, wal_move: WalMove, mut peers: Vec<(String, bool)>) {
+        let Some((node, allows_missing_endpoints)) = peers.pop() else {
+            self.effects
+                .push(Effect::Log(LogEvent::WalNotAdopted(wal_move.wal.clone())));
+            return self.keep_wal(wal_move);
         };
-        self.set_file_busy(&moving.log, true);
-        let (log, id) = (moving.log.clone(), moving.id.clone());
-        let to = Source {
+        self.set_file_busy(&wal_move.wal, true);
+        let wal = wal_move.wal.clone();
+        let id = wal_move.id.clone();
+        let to = WalLocation {
             node: node.clone(),
             log: Some(id.clone()),
         };
-        let fences = self.logs.get(&log).map(Log::to_save);
-        let effect = |ticket| Effect::Copy {
+        let fences = self.wals.get(&wal).map(WalState::to_save);
+        let effect = |ticket| Effect::CopyWal {
             fences: fences.unwrap_or_default(),
             ticket,
-            log,
+            wal,
             node,
             id,
-            may_keep,
+            allows_missing_endpoints,
         };
-        let pending = Pending::Copy {
-            moving,
+        let pending = Pending::CopyWal {
+            wal_move,
             to,
-            may_keep,
+            allows_missing_endpoints,
             peers_left: peers,
         };
-        self.cause(effect, pending);
+        self.start_effect(effect, pending);
     }
 
     pub(super) fn on_copied(
         &mut self,
-        moving: Move,
-        to: Source,
-        may_keep: bool,
+        wal_move: WalMove,
+        to: WalLocation,
+        allows_missing_endpoints: bool,
         mut peers_left: Vec<(String, bool)>,
         reply: &Reply,
     ) {
-        self.set_file_busy(&moving.log, false);
+        self.set_file_busy(&wal_move.wal, false);
         match reply {
-            Reply::Done => self.announce(moving, to),
-            Reply::Unsupported if !may_keep => {
+            Reply::Done => self.announce_move(wal_move, to),
+            Reply::Unsupported if !allows_missing_endpoints => {
                 peers_left.insert(0, (to.node, true));
-                self.offer(moving, peers_left);
+                self.offer_wal(wal_move, peers_left);
             }
-            _ => self.offer(moving, peers_left),
+            _ => self.offer_wal(wal_move, peers_left),
         }
     }
 
-    fn set_file_busy(&mut self, log: &LogId, is_busy: bool) {
-        if let Some(log) = self.logs.get_mut(log) {
-            assert_ne!(log.is_file_busy, is_busy, "BUG: a file has two users");
-            log.is_file_busy = is_busy;
+    fn set_file_busy(&mut self, wal: &WalId, is_busy: bool) {
+        if let Some(wal) = self.wals.get_mut(wal) {
+            assert_ne!(wal.is_file_busy, is_busy, "BUG: a file has two users");
+            wal.is_file_busy = is_busy;
         }
     }
 
-    fn keep(&mut self, mut moving: Move) {
-        moving.departure.have_all_moved = false;
-        self.save_then(&moving.log, AfterSave::MoveNext(moving.departure));
+    fn keep_wal(&mut self, mut wal_move: WalMove) {
+        wal_move.departure.have_all_moved = false;
+        self.save_fences_then(&wal_move.wal, AfterSave::MoveNextWal(wal_move.departure));
     }
 
-    /// Announces that a log has moved. A node that misses the notice gets it from its peers, or
+    /// Announces that a WAL has moved. A node that misses the notice gets it from its peers, or
     /// from this node after a restart. An older release cannot do that and keeps asking this node,
-    /// so if it misses the notice, the log stays here too.
-    fn announce(&mut self, moving: Move, to: Source) {
-        let (node, log) = (self.me.clone(), moving.log.clone());
-        let (from, at_ms) = (Source { node, log }, self.now.unix_ms);
-        let moved = MovedLog {
+    /// so if it misses the notice, the WAL stays here too.
+    fn announce_move(&mut self, wal_move: WalMove, to: WalLocation) {
+        let node = self.node_name.clone();
+        let wal = wal_move.wal.clone();
+        let from = WalLocation { node, log: wal };
+        let at_ms = self.now.unix_ms;
+        let moved = MovedWal {
             from: from.clone(),
             to: to.clone(),
             at_ms,
         };
-        let then = AfterTell::GiveUp(Box::new((moving, moved)));
-        self.tell_all(Notice::Moved { from, to }, then);
+        let then = AfterBroadcast::DiscardWal(Box::new((wal_move, moved)));
+        self.broadcast_notice(StopNotice::Moved { from, to }, then);
     }
 
-    fn keep_too(&mut self, moving: Move) {
-        self.effects.push(Effect::Note(Note::KeptToo));
-        self.keep(moving);
+    fn keep_wal_despite_copy(&mut self, wal_move: WalMove) {
+        self.effects.push(Effect::Log(LogEvent::WalMoveUnconfirmed));
+        self.keep_wal(wal_move);
     }
 
-    fn save_move(&mut self, moving: Move, moved: MovedLog) {
+    fn save_move(&mut self, wal_move: WalMove, moved: MovedWal) {
         let to = moved.to.clone();
-        self.whereabouts.give(moved);
-        let moves = self.whereabouts.given();
+        self.notice_history.record_own_move(moved);
+        let moves = self.notice_history.own_moves();
         let effect = |ticket| Effect::SaveMoves(ticket, moves);
-        self.cause(effect, Pending::SaveMoves(moving, to));
+        self.start_effect(effect, Pending::SaveMoves(wal_move, to));
     }
 
-    pub(super) fn on_moves_saved(&mut self, moving: Move, to: Source, reply: &Reply) {
+    pub(super) fn on_moves_saved(&mut self, wal_move: WalMove, to: WalLocation, reply: &Reply) {
         match reply {
-            Reply::Done => self.discard(moving, to),
-            _ => self.keep_too(moving),
+            Reply::Done => self.discard_wal(wal_move, to),
+            _ => self.keep_wal_despite_copy(wal_move),
         }
     }
 
-    fn discard(&mut self, Move { departure, log, .. }: Move, to: Source) {
-        let is_its_move = |moved: &MovedLog| moved.from.log == log && moved.to == to;
+    fn discard_wal(&mut self, WalMove { departure, wal, .. }: WalMove, to: WalLocation) {
+        let is_its_move = |moved: &MovedWal| moved.from.log == wal && moved.to == to;
         assert!(
-            self.whereabouts.given().iter().any(is_its_move),
-            "BUG: a log is given up before peers can learn where it is"
+            self.notice_history.own_moves().iter().any(is_its_move),
+            "BUG: a WAL is given up before peers can learn where it is"
         );
-        if let Some(id) = &log {
-            self.remove_log(id);
+        if let Some(id) = &wal {
+            self.remove_wal(id);
         }
-        let effect = |ticket| Effect::Discard(ticket, log);
-        self.cause(effect, Pending::Discard(departure, to));
+        let effect = |ticket| Effect::DiscardWal(ticket, wal);
+        self.start_effect(effect, Pending::DiscardWal(departure, to));
     }
 
-    pub(super) fn on_discarded(&mut self, departure: Departure, to: Source, reply: Reply) {
+    pub(super) fn on_discarded(&mut self, departure: Departure, to: WalLocation, reply: Reply) {
         if let Reply::Positions(starts) = reply {
-            // The adopter goes on with the old fences. The next run waits for it as for a crashed
-            // node, because it may be long gone by then.
-            let (id, targets) = (id_at(self.now.unix_ms), self.by_shard(&departure.kept));
+            // The adopter takes over the old fences. In the next run, the targets that stay here
+            // wait for the adopter as for a crashed node, because it may be long gone by then.
+            let id = fence_id_at(self.now.unix_ms);
+            let targets = self.group_by_shard(&departure.retained_keys);
             let mut wait = self.new_wait(to, id, targets);
-            wait.from = Some(starts.into());
-            wait.note_crash(self.now);
-            let log = self.own();
-            (log.waits, log.standings) = Default::default();
-            if !departure.kept.is_empty() {
-                log.waits.add(wait);
+            wait.positions = Some(starts.into());
+            wait.record_crash(self.now);
+            let wal = self.own_wal_mut();
+            (wal.waits, wal.holder_reports) = Default::default();
+            if !departure.retained_keys.is_empty() {
+                wal.waits.add(wait);
             }
-            self.own().foundings = Default::default();
+            self.own_wal_mut().bootstraps = Default::default();
         }
-        self.save_then(&OWN, AfterSave::MoveNext(departure));
+        self.save_fences_then(&OWN_WAL, AfterSave::MoveNextWal(departure));
     }
 
-    fn tell_last(&mut self, notice: Notice, ticket: Ticket) {
-        self.tell_all(notice, AfterTell::Finish(ticket));
+    fn broadcast_and_finish(&mut self, notice: StopNotice, ticket: Ticket) {
+        self.broadcast_notice(notice, AfterBroadcast::Finish(ticket));
     }
 
-    /// Tells a notice to the running nodes.
-    pub(super) fn tell_all(&mut self, notice: Notice, then: AfterTell) {
-        self.list_members(MembersFor::Tell(notice, then));
+    /// Sends a notice to all running nodes.
+    pub(super) fn broadcast_notice(&mut self, notice: StopNotice, then: AfterBroadcast) {
+        self.list_members(MemberListPurpose::BroadcastNotice(notice, then));
     }
 
-    pub(super) fn tell_members(
+    pub(super) fn broadcast_to_members(
         &mut self,
-        notice: Notice,
+        notice: StopNotice,
         members: Option<Vec<Member>>,
-        then: AfterTell,
+        then: AfterBroadcast,
     ) {
-        let running = members.iter().flatten().filter(|one| one.is_running);
-        let mut nodes = BTreeSet::from_iter(running.clone().map(|one| one.name.clone()));
-        let older = running.filter(|one| one.is_active && !one.sends_notices);
-        let mut needed = BTreeSet::from_iter(older.map(|one| one.name.clone()));
-        // The adopter has just answered, even if it stalled meanwhile and was declared dead.
-        if let Notice::Moved { to, .. } = &notice {
+        let running = members.iter().flatten().filter(|member| member.is_running);
+        let mut nodes = BTreeSet::from_iter(running.clone().map(|member| member.name.clone()));
+        let older = running.filter(|member| member.is_active && !member.sends_notices);
+        let mut required_nodes = BTreeSet::from_iter(older.map(|member| member.name.clone()));
+        // The adopter is always included. It has just responded, even if it stalled during the copy
+        // and was declared dead.
+        if let StopNotice::Moved { to, .. } = &notice {
             nodes.insert(to.node.clone());
-            needed.insert(to.node.clone());
+            required_nodes.insert(to.node.clone());
         }
-        self.hear(notice.clone());
-        let needed = members.is_some().then_some(needed);
-        let effect = |ticket| Effect::Tell(ticket, nodes.into_iter().collect(), notice);
-        self.cause(effect, Pending::Tell { needed, then });
+        self.receive_notice(notice.clone());
+        let required_nodes = members.is_some().then_some(required_nodes);
+        let effect = |ticket| Effect::BroadcastNotice(ticket, nodes.into_iter().collect(), notice);
+        self.start_effect(
+            effect,
+            Pending::BroadcastNotice {
+                required_nodes,
+                then,
+            },
+        );
     }
 
-    pub(super) fn on_told(
+    pub(super) fn on_broadcast_done(
         &mut self,
-        needed: Option<BTreeSet<String>>,
-        then: AfterTell,
+        required_nodes: Option<BTreeSet<String>>,
+        then: AfterBroadcast,
         reply: Reply,
     ) {
         match then {
-            AfterTell::Nothing => {}
-            AfterTell::Finish(ticket) => self.finish(ticket, Reply::Done),
-            AfterTell::GiveUp(both) => {
-                let (moving, moved) = *both;
-                match (needed, reply) {
-                    (Some(needed), Reply::Told(told)) if needed.is_subset(&told) => {
-                        self.save_move(moving, moved);
+            AfterBroadcast::Nothing => {}
+            AfterBroadcast::Finish(ticket) => self.finish_ticket(ticket, Reply::Done),
+            AfterBroadcast::DiscardWal(both) => {
+                let (wal_move, moved) = *both;
+                match (required_nodes, reply) {
+                    (Some(required_nodes), Reply::NoticeConfirmed(confirmed))
+                        if required_nodes.is_subset(&confirmed) =>
+                    {
+                        self.save_move(wal_move, moved);
                     }
-                    _ => self.keep_too(moving),
+                    _ => self.keep_wal_despite_copy(wal_move),
                 }
             }
         }

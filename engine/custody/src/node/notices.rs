@@ -1,195 +1,222 @@
-//! Applies the notices of stopping nodes to the waits, and asks peers for those that were missed.
+//! Applies the notices of stopping nodes to the waits, and asks peers for the notices that this
+//! node has missed.
+//!
+//! Peers are asked once per run for the notices from before its start, which is called the *notice
+//! sync*. They are also polled while the holder of an awaited WAL does not respond.
 
-use super::{Custody, LogsFor, MembersFor, Pending};
-use crate::effects::{Effect, Member, Question, Reply, Ticket};
-use crate::protocol::{LogId, Notice, Source};
+use super::{Custody, MemberListPurpose, Pending, WalListPurpose};
+use crate::effects::{Effect, Member, PeerRequest, Reply, Ticket};
+use crate::protocol::{StopNotice, WalId, WalLocation};
 use crate::watch::Watch;
 
-/// While a holder has been silent for this long, so many peers are asked for notices, this often.
-pub(super) const CATCH_UP_MS: u64 = 2_000;
-const CATCH_UP_PEERS: usize = 3;
+/// How often peers are polled for notices, once the holder of an awaited WAL has been silent for
+/// this long.
+pub(super) const NOTICE_POLL_MS: u64 = 2_000;
+/// How many peers are asked for their notices each time.
+const NOTICE_POLL_PEERS: usize = 3;
 
-/// The notices that one node has heard, with their times.
-type Heard = Vec<(i64, Notice)>;
+/// The notices that one node has received, each with the time of receipt.
+type TimedNotices = Vec<(i64, StopNotice)>;
 
 /// Asks some peers for their notices, one after another.
 #[derive(Debug)]
 pub(super) struct NoticeSearch {
     peers_left: Vec<String>,
-    answers: Vec<Heard>,
+    responses: Vec<TimedNotices>,
     members: Option<Vec<Member>>,
-    then: NoticesFor,
+    then: NoticeSearchPurpose,
 }
 
 /// What the notices of peers are needed for.
 #[derive(Debug)]
-pub(super) enum NoticesFor {
+pub(super) enum NoticeSearchPurpose {
+    /// To learn what became of the WALs of a node that does not respond.
     CatchUp,
-    Inherit,
+    /// To learn where WALs moved before this run started.
+    InitialSync,
 }
 
-/// Whether a peer has told the notices from before this run.
+/// Whether this node has fetched from its peers the notices from before this run.
 #[derive(Debug)]
-pub(super) enum Inheritance {
+pub(super) enum NoticeSync {
     Needed,
-    Asking(Vec<AfterInherit>),
+    /// Peers are being asked. These steps follow once they have responded.
+    InProgress(Vec<AfterNoticeSync>),
     Done,
 }
 
-/// What follows once the node knows where logs have moved before its run.
+/// The step to take once the node knows where WALs moved before this run.
 #[derive(Debug)]
-pub(super) enum AfterInherit {
+pub(super) enum AfterNoticeSync {
     Nothing,
-    AnswerMoves(Ticket),
-    /// The watch with this ticket may be answered.
-    AnswerWatch(Ticket),
-    List(LogsFor),
+    RespondWithMoves(Ticket),
+    /// Allow a response to the watch with this ticket.
+    AllowWatchResponse(Ticket),
+    ListWals(WalListPurpose),
 }
 
 impl Custody {
-    /// Takes a notice at first hand, so it concerns all present fences, whatever the clocks say.
-    pub(super) fn hear(&mut self, notice: Notice) {
-        self.apply(&notice, i64::MAX);
-        self.results.hear(&notice, &self.me, self.now.unix_ms);
-        if let Notice::Left { node }
-        | Notice::Moved {
-            from: Source { node, log: None },
+    /// Applies a notice that comes directly from the stopping node. It concerns all existing
+    /// fences, so their times are not compared with the notice's.
+    pub(super) fn receive_notice(&mut self, notice: StopNotice) {
+        self.apply_notice(&notice, i64::MAX);
+        self.aggregation_results
+            .apply_notice(&notice, &self.node_name, self.now.unix_ms);
+        if let StopNotice::Left { node }
+        | StopNotice::Moved {
+            from: WalLocation { node, log: None },
             ..
         } = &notice
         {
             self.arrivals.forget_peer(node);
         }
-        self.whereabouts.hear(notice, self.now.unix_ms);
+        self.notice_history.record_notice(notice, self.now.unix_ms);
     }
 
     /// Applies a notice to the fences from before `at_ms`.
-    pub(super) fn apply(&mut self, notice: &Notice, at_ms: i64) {
-        for log in self.log_ids() {
-            self.apply_to(&log, notice, at_ms);
+    pub(super) fn apply_notice(&mut self, notice: &StopNotice, at_ms: i64) {
+        for wal in self.wal_ids() {
+            self.apply_notice_to_wal(&wal, notice, at_ms);
         }
     }
 
-    pub(super) fn apply_to(&mut self, id: &LogId, notice: &Notice, at_ms: i64) {
-        let log = self.logs.get_mut(id);
-        let Some(releases) = log.and_then(|log| log.waits.hear(notice, at_ms, self.now)) else {
+    pub(super) fn apply_notice_to_wal(&mut self, id: &WalId, notice: &StopNotice, at_ms: i64) {
+        let wal = self.wals.get_mut(id);
+        let Some(releases) = wal.and_then(|wal| wal.waits.apply_notice(notice, at_ms, self.now))
+        else {
             return;
         };
-        self.tell_releases(id, releases);
-        self.forget_standings(id, notice.node());
+        self.send_fence_updates(id, releases);
+        self.prune_holder_reports(id, notice.node());
         self.watch_soon(notice.node());
-        if let Notice::Moved { to, .. } = notice {
+        if let StopNotice::Moved { to, .. } = notice {
             self.watch_soon(&to.node);
         }
-        self.save(id);
+        self.save_fences(id);
     }
 
-    /// If a holder is silent, asks some peers what became of its logs.
-    pub(super) fn catch_up_if_due(&mut self) {
+    /// If the holder of an awaited WAL is silent, asks some peers what became of its WALs.
+    pub(super) fn poll_notices_if_due(&mut self) {
         let now = self.now;
-        if (self.catch_up_ms.take_if(|at| *at <= now.monotonic_ms)).is_none() {
+        if self
+            .notice_poll_ms
+            .take_if(|at| *at <= now.monotonic_ms)
+            .is_none()
+        {
             return;
         }
-        if !(self.all_waits()).any(|one| one.silent_ms(now) >= CATCH_UP_MS) {
-            self.catch_up_ms = Some(now.monotonic_ms + CATCH_UP_MS);
+        if !(self.all_waits()).any(|wait| wait.silent_ms(now) >= NOTICE_POLL_MS) {
+            self.notice_poll_ms = Some(now.monotonic_ms + NOTICE_POLL_MS);
             return;
         }
-        self.list_members(MembersFor::Notices(NoticesFor::CatchUp));
+        self.list_members(MemberListPurpose::Notices(NoticeSearchPurpose::CatchUp));
     }
 
-    fn catch_up(&mut self, answers: &[Heard], members: Option<&[Member]>) {
-        for (at_ms, notice) in answers.iter().flatten() {
-            self.apply(notice, *at_ms);
+    fn apply_polled_notices(&mut self, responses: &[TimedNotices], members: Option<&[Member]>) {
+        for (at_ms, notice) in responses.iter().flatten() {
+            self.apply_notice(notice, *at_ms);
         }
-        // The end of an outage ends this pause.
-        let pause_ms = if self.unreached.is_empty() {
-            CATCH_UP_MS
+        // Poll less often while a receiver is unreachable. The end of the outage cuts this pause
+        // short.
+        let pause_ms = if self.unreachable_endpoints.is_empty() {
+            NOTICE_POLL_MS
         } else {
-            Watch::KEPT_MS
+            Watch::LONG_POLL_MS
         };
-        self.catch_up_ms = Some(self.now.monotonic_ms + pause_ms);
+        self.notice_poll_ms = Some(self.now.monotonic_ms + pause_ms);
         if let Some(all) = members {
             self.wait_for_last_owners(all);
-            self.note_vanished(all);
-            self.ask_put_off(all);
+            self.detect_vanished_holders(all);
+            self.poll_peers_for_throttling(all);
         }
     }
 
-    /// Asks peers once per run where logs have moved before. A node with a new disk may be asked
-    /// about a log that it gave away from its old one.
-    pub(super) fn inherit_notices(&mut self, then: AfterInherit) {
-        match &mut self.inheritance {
-            Inheritance::Done => self.after_inherit(then),
-            Inheritance::Asking(waiting) => waiting.push(then),
-            Inheritance::Needed => {
-                self.inheritance = Inheritance::Asking(vec![then]);
-                self.list_members(MembersFor::Notices(NoticesFor::Inherit));
+    /// Asks peers where WALs moved before this run, unless that is already known, and then takes
+    /// the step `then`. A node with a new disk needs this, since it may be asked about a WAL that
+    /// it gave away from its old disk.
+    pub(super) fn sync_notices_then(&mut self, then: AfterNoticeSync) {
+        match &mut self.notice_sync {
+            NoticeSync::Done => self.after_notice_sync(then),
+            NoticeSync::InProgress(waiting) => waiting.push(then),
+            NoticeSync::Needed => {
+                self.notice_sync = NoticeSync::InProgress(vec![then]);
+                self.list_members(MemberListPurpose::Notices(NoticeSearchPurpose::InitialSync));
             }
         }
     }
 
-    /// Has peers asked again, because logs may have moved without this node hearing of it.
-    pub(super) fn doubt_notices(&mut self) {
-        if matches!(self.inheritance, Inheritance::Done) {
-            self.inheritance = Inheritance::Needed;
+    /// Makes the next notice sync ask the peers again, because WALs may have moved without this
+    /// node learning of it.
+    pub(super) fn invalidate_notice_sync(&mut self) {
+        if matches!(self.notice_sync, NoticeSync::Done) {
+            self.notice_sync = NoticeSync::Needed;
         }
     }
 
-    fn inherit(&mut self, answers: Vec<Heard>) {
-        let next = if answers.is_empty() {
-            Inheritance::Needed
+    fn finish_notice_sync(&mut self, responses: Vec<TimedNotices>) {
+        let next = if responses.is_empty() {
+            NoticeSync::Needed
         } else {
-            Inheritance::Done
+            NoticeSync::Done
         };
-        for heard in answers {
-            self.whereabouts.inherit(heard);
+        for notices in responses {
+            self.notice_history.merge_moves(notices);
         }
-        if let Inheritance::Asking(waiting) = std::mem::replace(&mut self.inheritance, next) {
+        if let NoticeSync::InProgress(waiting) = std::mem::replace(&mut self.notice_sync, next) {
             waiting
                 .into_iter()
-                .for_each(|then| self.after_inherit(then));
+                .for_each(|then| self.after_notice_sync(then));
         }
     }
 
-    fn after_inherit(&mut self, then: AfterInherit) {
+    fn after_notice_sync(&mut self, then: AfterNoticeSync) {
         match then {
-            AfterInherit::Nothing => {}
-            AfterInherit::AnswerMoves(ticket) => {
-                self.finish(
+            AfterNoticeSync::Nothing => {}
+            AfterNoticeSync::RespondWithMoves(ticket) => {
+                self.finish_ticket(
                     ticket,
-                    Reply::MovedLogs(self.whereabouts.given_by(&self.me)),
+                    Reply::MovedWals(self.notice_history.moves_from(&self.node_name)),
                 );
             }
-            AfterInherit::AnswerWatch(ticket) => self.allow_answer(ticket),
-            AfterInherit::List(purpose) => self.list_all_logs(purpose),
+            AfterNoticeSync::AllowWatchResponse(ticket) => self.allow_response(ticket),
+            AfterNoticeSync::ListWals(purpose) => self.list_all_wals(purpose),
         }
     }
 
-    pub(super) fn search_notices(&mut self, members: Option<Vec<Member>>, then: NoticesFor) {
-        let running = members.iter().flatten().filter(|one| one.is_running);
-        let peers = running.take(CATCH_UP_PEERS).map(|one| one.name.clone());
+    pub(super) fn search_notices(
+        &mut self,
+        members: Option<Vec<Member>>,
+        then: NoticeSearchPurpose,
+    ) {
+        let running = members.iter().flatten().filter(|member| member.is_running);
+        let peers = running
+            .take(NOTICE_POLL_PEERS)
+            .map(|member| member.name.clone());
         self.ask_next_for_notices(NoticeSearch {
             peers_left: peers.collect(),
-            answers: Vec::new(),
+            responses: Vec::new(),
             members,
             then,
         });
     }
 
     pub(super) fn on_notices(&mut self, mut search: NoticeSearch, reply: Reply) {
-        if let Reply::Notices(heard) = reply {
-            search.answers.push(heard);
+        if let Reply::Notices(notices) = reply {
+            search.responses.push(notices);
         }
         self.ask_next_for_notices(search);
     }
 
     fn ask_next_for_notices(&mut self, mut search: NoticeSearch) {
         if let Some(peer) = search.peers_left.pop() {
-            let effect = |ticket| Effect::AskPeer(ticket, peer, Question::Notices);
-            return self.cause(effect, Pending::Notices(search));
+            let effect = |ticket| Effect::AskPeer(ticket, peer, PeerRequest::Notices);
+            return self.start_effect(effect, Pending::Notices(search));
         }
         match search.then {
-            NoticesFor::CatchUp => self.catch_up(&search.answers, search.members.as_deref()),
-            NoticesFor::Inherit => self.inherit(search.answers),
+            NoticeSearchPurpose::CatchUp => {
+                self.apply_polled_notices(&search.responses, search.members.as_deref())
+            }
+            NoticeSearchPurpose::InitialSync => self.finish_notice_sync(search.responses),
         }
     }
 }

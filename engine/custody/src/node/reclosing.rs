@@ -1,77 +1,87 @@
-//! Closes a fence again that was opened for a silent holder during an outage that no node saw.
+//! Closes a fence again that was opened for a silent node during an outage that no node could see.
 //!
-//! If all other samples wait for the holder's backlog, no request shows that the receiver still
-//! answers 429. So such a fence opens on trial. If requests fail then, it is kept, and closes again
-//! for their endpoints and tenants when the holder answers.
+//! If all other samples wait for the silent node's backlog, no request shows that the receiver
+//! still responds with 429. So such a fence opens *on trial*. If requests then fail, the fence is
+//! kept, and closes again for the failing endpoints and tenants once the node responds.
 
-use super::{Custody, Pair, Pending, hold};
-use crate::effects::Opening;
-use crate::fences::{PATIENCE_MS, Stage};
-use crate::protocol::split_lacking;
-use crate::receivers::USUAL_LAG_MS;
+use super::{Custody, Pending, WalDependency, close_fence_request};
+use crate::effects::FenceOpening;
+use crate::fences::{CRASH_WAIT_MS, SilenceStage};
+use crate::protocol::split_entry;
+use crate::receivers::NORMAL_LAG_MS_MAX;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-/// The failure of a request is known to all nodes within this time.
+/// How long a fence stays on trial. All nodes learn of a failed request within this time.
 const TRIAL_MS: u64 = 20_000;
 
-fn covers(all: &BTreeSet<String>, entry: &str) -> bool {
-    all.contains(entry) || all.contains(split_lacking(entry).0)
+/// Whether the set has this entry, or the whole endpoint that the entry belongs to.
+fn covers_entry(all: &BTreeSet<String>, entry: &str) -> bool {
+    all.contains(entry) || all.contains(split_entry(entry).0)
 }
 
 impl Custody {
-    /// Records that the `due` fences open for all but `kept`. Opens those that are on trial, and
-    /// returns the others.
+    /// Records that the fences of the `due` waits open for everything except `kept_closed`. Opens
+    /// the fences that go on trial, and returns the serials of the other waits.
     pub(super) fn open_on_trial(
         &mut self,
-        pair: &Pair,
+        dependency: &WalDependency,
         mut due: BTreeSet<u64>,
-        kept: &[String],
+        kept_closed: &[String],
     ) -> BTreeSet<u64> {
         if due.is_empty() {
             return due;
         }
-        let (now, is_unreached) = (self.now, !self.unreached.is_empty());
-        let before_ms = now.unix_ms - PATIENCE_MS as i64 - USUAL_LAG_MS;
-        let has_backlog =
-            (self.all_waits()).any(|it| it.mark.is_some() && it.since_ms() < before_ms);
-        // Each shard names each failing tenant, and many fences share the list.
-        let kept = Arc::new(BTreeSet::from_iter(kept.iter().cloned()));
+        let now = self.now;
+        let is_unreachable = !self.unreachable_endpoints.is_empty();
+        let before_ms = now.unix_ms - CRASH_WAIT_MS as i64 - NORMAL_LAG_MS_MAX;
+        let has_backlog = self
+            .all_waits()
+            .any(|wait| wait.mark.is_some() && wait.closed_unix_ms() < before_ms);
+        // The set removes duplicates, since every shard lists every failing tenant. It is shared
+        // because many fences have the same list.
+        let kept_closed = Arc::new(BTreeSet::from_iter(kept_closed.iter().cloned()));
         let trial_end_ms = now.monotonic_ms + TRIAL_MS;
         let mut tried = BTreeSet::new();
         for wait in self
-            .waits_of(pair)
+            .waits_for_mut(dependency)
             .iter_mut()
-            .filter(|one| due.contains(&one.serial))
+            .filter(|wait| due.contains(&wait.serial))
         {
             let (closed, until_ms) = match &wait.stage {
-                Stage::Closed => (kept.clone(), if has_backlog { trial_end_ms } else { 0 }),
-                Stage::OnTrial { until_ms } => (Arc::default(), *until_ms),
-                Stage::Opened {
+                SilenceStage::Closed => (
+                    kept_closed.clone(),
+                    if has_backlog { trial_end_ms } else { 0 },
+                ),
+                SilenceStage::OnTrial { until_ms } => (Arc::default(), *until_ms),
+                SilenceStage::PartlyOpen {
                     closed,
                     failing,
                     trial_until_ms,
-                } if *failing == kept => (closed.clone(), *trial_until_ms),
-                Stage::Opened {
+                } if *failing == kept_closed => (closed.clone(), *trial_until_ms),
+                SilenceStage::PartlyOpen {
                     closed,
                     trial_until_ms,
                     ..
                 } => {
-                    let both = closed.union(&kept);
-                    let both = both.filter(|it| covers(closed, it) && covers(&kept, it));
+                    let both = closed.union(&kept_closed);
+                    let both = both.filter(|entry| {
+                        covers_entry(closed, entry) && covers_entry(&kept_closed, entry)
+                    });
                     (Arc::new(both.cloned().collect()), *trial_until_ms)
                 }
             };
-            if kept.is_empty() {
-                wait.stage = Stage::OnTrial { until_ms };
+            if kept_closed.is_empty() {
+                wait.stage = SilenceStage::OnTrial { until_ms };
                 tried.extend((now.monotonic_ms < until_ms).then_some(wait.serial));
             } else {
-                let is_outage = has_backlog || wait.patient_until_ms <= now.monotonic_ms;
-                wait.stage = Stage::Opened {
+                let is_outage = has_backlog || wait.crash_wait_until_ms <= now.monotonic_ms;
+                wait.stage = SilenceStage::PartlyOpen {
                     closed,
-                    failing: kept.clone(),
-                    // Probes show the end of an outage in which the receiver cannot be reached.
-                    trial_until_ms: if is_outage && !is_unreached {
+                    failing: kept_closed.clone(),
+                    // No trial is needed while a receiver is unreachable, because probes show when
+                    // that outage ends.
+                    trial_until_ms: if is_outage && !is_unreachable {
                         trial_end_ms
                     } else {
                         0
@@ -79,37 +89,43 @@ impl Custody {
                 };
             }
         }
-        self.open(pair, |it| tried.contains(&it.serial), &Opening::OnTrial);
+        self.open_waits(
+            dependency,
+            |wait| tried.contains(&wait.serial),
+            &FenceOpening::OnTrial,
+        );
         due.retain(|serial| !tried.contains(serial));
         due
     }
 
-    /// Ends the trials of the fences whose holder has answered.
-    pub(super) fn close_again(&mut self, pair: &Pair) {
-        self.open(
-            pair,
+    /// Handles the fences that were opened for a silent holder that has now responded. Those on
+    /// trial open for good, and the others close again for the endpoints and tenants that still
+    /// fail.
+    pub(super) fn reclose_fences(&mut self, dependency: &WalDependency) {
+        self.open_waits(
+            dependency,
             |wait| wait.mark.is_some() && wait.is_on_trial(),
-            &Opening::Whole,
+            &FenceOpening::Full,
         );
         let marked = self
-            .waits_of(pair)
+            .waits_for_mut(dependency)
             .iter_mut()
             .filter(|wait| wait.mark.is_some());
         let again = marked.filter_map(|wait| {
-            let stage = std::mem::replace(&mut wait.stage, Stage::Closed);
-            let Stage::Opened {
+            let stage = std::mem::replace(&mut wait.stage, SilenceStage::Closed);
+            let SilenceStage::PartlyOpen {
                 closed, failing, ..
             } = stage
             else {
                 return None;
             };
-            let is_too_open = !failing.iter().all(|entry| covers(&closed, entry));
-            is_too_open.then(|| (wait.serial, hold(wait), failing))
+            let is_too_open = !failing.iter().all(|entry| covers_entry(&closed, entry));
+            is_too_open.then(|| (wait.serial, close_fence_request(wait), failing))
         });
-        for (serial, question, failing) in Vec::from_iter(again) {
-            self.ask_shards(&pair.log, question, Pending::Ignored);
-            let opening = Opening::AllBut(failing.iter().cloned().collect());
-            self.open(pair, |wait| wait.serial == serial, &opening);
+        for (serial, request, failing) in Vec::from_iter(again) {
+            self.ask_shards(&dependency.wal, request, Pending::Ignored);
+            let opening = FenceOpening::AllBut(failing.iter().cloned().collect());
+            self.open_waits(dependency, |wait| wait.serial == serial, &opening);
         }
     }
 }

@@ -2,24 +2,25 @@
 //! simulator tests them together.
 
 use super::*;
-use crate::effects::Question;
-use crate::effects::{Member, Opening, ShardState};
-use crate::manifest::Manifest;
+use crate::effects::PeerRequest;
+use crate::effects::{FenceOpening, Member, ShardState};
+use crate::manifest::WalManifest;
 use ringscrape_config::Config;
-use ringscrape_remote_write::internal::{Asker, Awaited, EndpointQueue, QueueState};
+use ringscrape_remote_write::LastAnswer;
+use ringscrape_remote_write::internal::QueueSettings;
+use ringscrape_remote_write::internal::{EndpointQueue, FenceWait, QueueState, Waiter};
 use ringscrape_remote_write::source::{LogSource, Next};
-use ringscrape_remote_write::{LastAnswer, QueueOptions};
 use ringscrape_wal::scrape::Position;
 use serde_json::json;
 use std::sync::Arc;
 
 const START_MS: i64 = 1_800_000_000_000;
-const LOG: &str = "0123456789abcdef";
+const WAL: &str = "0123456789abcdef";
 
-/// A log that ends at this position, and has nothing to send.
-struct End(Position);
+/// A WAL that ends at this position, and has nothing to send.
+struct EmptyWal(Position);
 
-impl LogSource for End {
+impl LogSource for EmptyWal {
     fn next(&mut self, from: Position) -> Next {
         match from < self.0 {
             true => Next::Skip { next: self.0 },
@@ -31,24 +32,25 @@ impl LogSource for End {
 struct Node {
     custody: Custody,
     queue: EndpointQueue,
-    end: End,
+    end: EmptyWal,
     saved: Option<SavedFences>,
     is_discarded: bool,
-    /// What its shard says of the endpoint `receiver`. Unless that is drained, it lacks records.
+    /// The queue state that the shard reports for the endpoint `receiver`. Unless that queue is
+    /// drained, the endpoint has unacknowledged records.
     state: Option<QueueState>,
     behind: Vec<String>,
-    /// What lacked at the latest release of a fence.
-    lacking: Vec<String>,
-    /// The nodes that wait for the answers with these tickets, and their own tickets.
-    askers: BTreeMap<Ticket, (&'static str, Ticket)>,
+    /// The endpoints and tenants for which the latest partly opened fence stayed closed.
+    unacknowledged: Vec<String>,
+    /// For the ticket of each request that this node serves: the requester, and its own ticket.
+    requesters: BTreeMap<Ticket, (&'static str, Ticket)>,
 }
 
-/// A node that is not in `nodes`, or is in `deaf`, does not answer.
+/// The nodes under test. A node that is not in `nodes`, or is in `unreachable`, does not respond.
 #[derive(Default)]
 struct Cluster {
     nodes: BTreeMap<&'static str, Node>,
-    deaf: Vec<&'static str>,
-    /// Each `ListMembers` gets the next of these, and the last one stays.
+    unreachable: Vec<&'static str>,
+    /// The replies to successive `ListMembers` effects. The last one is repeated.
     members: Vec<Vec<&'static str>>,
     elapsed_ms: u64,
     /// How many watches have begun.
@@ -63,26 +65,26 @@ impl Cluster {
         }
     }
 
-    fn start(&mut self, name: &'static str, earlier: Earlier) {
+    fn start(&mut self, name: &'static str, previous_run: PreviousRun) {
         let text = "remote_write: [{url: 'http://127.0.0.1/'}]";
         let config = Config::parse("/r.yml".as_ref(), text, &|_| None).unwrap();
-        let options = QueueOptions {
-            endpoint: config.remote_write[0].clone(),
+        let options = QueueSettings {
+            endpoint: config.endpoints()[0].clone(),
             low_water: Position::default(),
             highest_sent: Position::default(),
             run_start: Position::default(),
             isolation_requests_per_s: 1.0,
         };
         let node = Node {
-            saved: Some(earlier.fences.clone()),
-            custody: Custody::new(name, 1, earlier, self.now()),
+            saved: Some(previous_run.fences.clone()),
+            custody: Custody::new(name, 1, previous_run, self.now()),
             queue: EndpointQueue::new(options, &[], (Arc::default(), 1), Default::default()),
-            end: End(Position::default()),
+            end: EmptyWal(Position::default()),
             is_discarded: false,
             state: None,
             behind: Vec::new(),
-            lacking: Vec::new(),
-            askers: BTreeMap::new(),
+            unacknowledged: Vec::new(),
+            requesters: BTreeMap::new(),
         };
         self.kill(name);
         self.nodes.insert(name, node);
@@ -90,13 +92,14 @@ impl Cluster {
 
     /// Ends a process, and with it the streams to and from it.
     fn kill(&mut self, name: &str) {
-        let askers = self.nodes.remove(name).map(|node| node.askers);
+        let requesters = self.nodes.remove(name).map(|node| node.requesters);
         for node in self.nodes.values_mut() {
-            node.askers.retain(|_, (asker, _)| *asker != name);
+            node.requesters
+                .retain(|_, (requester, _)| *requester != name);
         }
-        for (asker, ticket) in askers.into_iter().flat_map(BTreeMap::into_values) {
-            if asker != name {
-                self.with(asker, |custody, now| {
+        for (requester, ticket) in requesters.into_iter().flat_map(BTreeMap::into_values) {
+            if requester != name {
+                self.with(requester, |custody, now| {
                     custody.reply(ticket, Reply::Failed, now)
                 });
             }
@@ -105,7 +108,9 @@ impl Cluster {
 
     fn of(names: &[&'static str]) -> Self {
         let mut cluster = Self::default();
-        (names.iter()).for_each(|name| cluster.start(name, Earlier::default()));
+        names
+            .iter()
+            .for_each(|name| cluster.start(name, PreviousRun::default()));
         cluster
     }
 
@@ -119,9 +124,9 @@ impl Cluster {
             self.with(from, |custody, _| custody.end_probation(false));
         }
         self.run(0);
-        let source = Source::own_log_of(from);
+        let source = WalLocation::own_wal_of(from);
         self.with(to, |custody, now| {
-            custody.receive(source, &[(target, 0)], now)
+            custody.close_handover_fence(source, &[(target, 0)], now)
         });
         self.run(0);
     }
@@ -134,11 +139,12 @@ impl Cluster {
 
     /// Gives a node's shard the receiver's latest response, and its oldest unsent sample.
     fn set_state(&mut self, name: &str, status: u16, oldest_ms: Option<i64>) {
-        let (text, at_ms) = ("".into(), self.now().unix_ms);
+        let text = "".into();
+        let at_ms = self.now().unix_ms;
         let mut state = QueueState {
             identity: "receiver".to_owned(),
             is_drained: oldest_ms.is_none(),
-            answer: Some(LastAnswer {
+            response: Some(LastAnswer {
                 status,
                 text,
                 since_ms: at_ms,
@@ -155,14 +161,21 @@ impl Cluster {
         loop {
             let mut effects = Vec::new();
             for (name, node) in &mut self.nodes {
-                effects.extend((node.custody.take_effects().into_iter()).map(|it| (*name, it)));
+                effects.extend(
+                    node.custody
+                        .take_effects()
+                        .into_iter()
+                        .map(|effect| (*name, effect)),
+                );
             }
             if effects.is_empty() && self.elapsed_ms == until_ms {
                 return;
             } else if effects.is_empty() {
                 self.elapsed_ms += 100;
                 let now = self.now();
-                (self.nodes.values_mut()).for_each(|node| node.custody.tick(now));
+                self.nodes
+                    .values_mut()
+                    .for_each(|node| node.custody.tick(now));
             }
             for (name, effect) in effects {
                 if let Some((ticket, reply)) = self.carry_out(name, effect) {
@@ -173,35 +186,39 @@ impl Cluster {
     }
 
     fn carry_out(&mut self, name: &'static str, effect: Effect) -> Option<(Ticket, Reply)> {
-        self.watches += usize::from(matches!(effect, Effect::AskPeer(.., Question::Watch(_))));
-        let mut hearing = Vec::from_iter(self.nodes.keys().map(|name| name.to_string()));
-        hearing.retain(|name| !self.deaf.contains(&name.as_str()));
+        self.watches += usize::from(matches!(effect, Effect::AskPeer(.., PeerRequest::Watch(_))));
+        let mut reachable = Vec::from_iter(self.nodes.keys().map(|name| name.to_string()));
+        reachable.retain(|name| !self.unreachable.contains(&name.as_str()));
         let node = self.nodes.get_mut(name).unwrap();
         Some(match effect {
-            Effect::AskShards(ticket, _, question) => (ticket, node.ask_shard(question)),
-            Effect::Release(_, fence, Opening::Whole) => {
-                node.queue.let_go(fence, &[]);
+            Effect::AskShards(ticket, _, request) => (ticket, node.ask_shard(request)),
+            Effect::OpenFence(_, fence, FenceOpening::Full) => {
+                node.queue.open_fence(fence, &[]);
                 return None;
             }
-            Effect::AskPeer(ticket, peer, question) if hearing.contains(&peer) => {
-                let asked = self.with(&peer, |custody, now| custody.answer(question, now));
-                (self.nodes.get_mut(&*peer).unwrap().askers).insert(asked, (name, ticket));
+            Effect::AskPeer(ticket, peer, request) if reachable.contains(&peer) => {
+                let asked = self.with(&peer, |custody, now| custody.respond(request, now));
+                self.nodes
+                    .get_mut(&*peer)
+                    .unwrap()
+                    .requesters
+                    .insert(asked, (name, ticket));
                 return None;
             }
             Effect::AskPeer(ticket, ..) => (ticket, Reply::Failed),
             Effect::Finished(ticket, reply) => {
-                let (asker, ticket) = node.askers.remove(&ticket)?;
-                self.with(asker, |custody, now| custody.reply(ticket, reply, now));
+                let (requester, ticket) = node.requesters.remove(&ticket)?;
+                self.with(requester, |custody, now| custody.reply(ticket, reply, now));
                 return None;
             }
-            Effect::Tell(ticket, mut peers, notice) => {
-                peers.retain(|peer| hearing.contains(peer));
+            Effect::BroadcastNotice(ticket, mut peers, notice) => {
+                peers.retain(|peer| reachable.contains(peer));
                 for peer in &peers {
-                    self.with(peer, |it, now| {
-                        it.answer(Question::Hear(notice.clone()), now)
+                    self.with(peer, |custody, now| {
+                        custody.respond(PeerRequest::Notify(notice.clone()), now)
                     });
                 }
-                (ticket, Reply::Told(peers.into_iter().collect()))
+                (ticket, Reply::NoticeConfirmed(peers.into_iter().collect()))
             }
             Effect::ListMembers(ticket) => {
                 let names = self.members.first().cloned().unwrap_or_default();
@@ -221,59 +238,60 @@ impl Cluster {
                 node.saved = Some(fences);
                 (ticket, Reply::Done)
             }
-            Effect::Copy {
+            Effect::CopyWal {
                 ticket,
                 node,
-                may_keep: false,
+                allows_missing_endpoints: false,
                 ..
             } if node == "unlike" => (ticket, Reply::Unsupported),
-            Effect::SaveMoves(ticket, _) | Effect::Copy { ticket, .. } => (ticket, Reply::Done),
-            Effect::Discard(ticket, _) => {
+            Effect::SaveMoves(ticket, _) | Effect::CopyWal { ticket, .. } => (ticket, Reply::Done),
+            Effect::DiscardWal(ticket, _) => {
                 node.is_discarded = true;
                 (ticket, Reply::Positions(vec![node.end.0]))
             }
-            Effect::Release(_, _, opening) => {
-                node.lacking = opening.lacking().to_vec();
+            Effect::OpenFence(_, _, opening) => {
+                node.unacknowledged = opening.unacknowledged().to_vec();
                 return None;
             }
-            Effect::Withdraw(ticket) => {
-                let askers = self.nodes.values_mut().map(|node| &mut node.askers);
-                askers.for_each(|all| all.retain(|_, asker| *asker != (name, ticket)));
+            Effect::CancelRequest(ticket) => {
+                let requesters = self.nodes.values_mut().map(|node| &mut node.requesters);
+                requesters.for_each(|all| all.retain(|_, requester| *requester != (name, ticket)));
                 (ticket, Reply::Failed)
             }
-            Effect::Abandon(_) | Effect::Note(_) => return None,
+            Effect::DeletePartialWal(_) | Effect::Log(_) => return None,
             other => panic!("these nodes have no jobs: {other:?}"),
         })
     }
 }
 
 impl Node {
-    /// The log keeps growing, and all its targets have moved away.
-    fn ask_shard(&mut self, question: ShardQuestion) -> Reply {
+    /// Replies like a shard whose WAL keeps growing, and whose targets have all moved away.
+    fn ask_shard(&mut self, request: ShardRequest) -> Reply {
         self.end.0.offset += 8;
-        (self.queue).poll(&mut self.end, Default::default(), 1, &mut Vec::new());
-        let lacking = |awaited: &Awaited| {
-            let asker = Asker {
+        self.queue
+            .poll(&mut self.end, Default::default(), 1, &mut Vec::new());
+        let unacknowledged = |awaited: &FenceWait| {
+            let requester = Waiter {
                 fences_below: awaited.fences_below,
                 targets: awaited.targets.as_deref(),
-                ..Asker::FOR_ALL
+                ..Waiter::FOR_ALL
             };
-            match self.queue.lacking(awaited.ends[0], true, asker) {
-                Some(_) if self.state.iter().all(|it| it.is_drained) => Vec::new(),
+            match self.queue.unacknowledged(awaited.ends[0], true, requester) {
+                Some(_) if self.state.iter().all(|state| state.is_drained) => Vec::new(),
                 _ => vec!["receiver".to_owned()],
             }
         };
-        match question {
-            ShardQuestion::End => Reply::Positions(vec![self.end.0]),
-            ShardQuestion::Lacking(marks) => {
-                Reply::ShardsLack(vec![marks.iter().map(lacking).collect()])
+        match request {
+            ShardRequest::EndPosition => Reply::Positions(vec![self.end.0]),
+            ShardRequest::Unacknowledged(marks) => {
+                Reply::ShardsUnacknowledged(vec![marks.iter().map(unacknowledged).collect()])
             }
-            ShardQuestion::Hold { fence, targets, .. } => {
-                self.queue.hold(fence, &targets[0], self.end.0);
+            ShardRequest::CloseFence { fence, targets, .. } => {
+                self.queue.close_fence(fence, &targets[0], self.end.0);
                 Reply::Positions(vec![self.end.0])
             }
-            ShardQuestion::Behind(_) => Reply::ShardStates(vec![ShardState {
-                behind: self.behind.clone(),
+            ShardRequest::QueueStates(_) => Reply::ShardStates(vec![ShardState {
+                lagging: self.behind.clone(),
                 awaits_first_success: false,
                 endpoints: Vec::from_iter(self.state.clone()),
             }]),
@@ -281,10 +299,10 @@ impl Node {
     }
 }
 
-fn earlier(fences: serde_json::Value) -> Earlier {
-    Earlier {
+fn previous_run(fences: serde_json::Value) -> PreviousRun {
+    PreviousRun {
         fences: serde_json::from_value(fences).unwrap(),
-        ..Earlier::default()
+        ..PreviousRun::default()
     }
 }
 
@@ -292,15 +310,17 @@ fn parts() -> serde_json::Value {
     json!([{"targets": [1], "segment": 0, "offset": 0}])
 }
 
-fn manifest(id: &str, bytes: u64) -> Manifest {
-    let mut manifest = Manifest::default();
-    (manifest.log, manifest.files) = (id.to_owned(), vec![("1.wal".to_owned(), bytes)]);
+fn manifest(id: &str, bytes: u64) -> WalManifest {
+    let mut manifest = WalManifest::default();
+    manifest.log = id.to_owned();
+    manifest.files = vec![("1.wal".to_owned(), bytes)];
     manifest
 }
 
-fn adopted_by(node: &str) -> Source {
-    let (node, log) = (node.to_owned(), Some(LOG.to_owned()));
-    Source { node, log }
+fn adopted_by(node: &str) -> WalLocation {
+    let node = node.to_owned();
+    let wal = Some(WAL.to_owned());
+    WalLocation { node, log: wal }
 }
 
 #[test]
@@ -308,7 +328,7 @@ fn nodes_that_swap_targets_do_not_wait_for_each_other_for_ever() {
     let mut cluster = Cluster::of(&["a", "b"]);
     cluster.hand_over("a", "b", 1);
     cluster.hand_over("b", "a", 2);
-    // Both hold samples back before their first questions.
+    // Both hold samples back before their first requests.
     assert_eq!(
         [cluster.waits_for("a"), cluster.waits_for("b")],
         [["b"], ["a"]]
@@ -324,9 +344,13 @@ fn a_handover_is_confirmed_only_when_its_fence_is_saved() {
     cluster.with("a", |custody, now| {
         let mut handovers = Vec::new();
         let mut saving = Vec::new();
-        // The second arrives while the first is being saved.
+        // The second handover arrives while the first one's fence is being saved.
         for id in [1, 2] {
-            handovers.push(custody.receive(Source::own_log_of("b"), &[(id, 0)], now));
+            handovers.push(custody.close_handover_fence(
+                WalLocation::own_wal_of("b"),
+                &[(id, 0)],
+                now,
+            ));
             let [Effect::AskShards(ticket, ..)] = custody.take_effects()[..] else {
                 panic!("the fence is not closed first");
             };
@@ -341,7 +365,8 @@ fn a_handover_is_confirmed_only_when_its_fence_is_saved() {
             custody.reply(*ticket, Reply::Done, now);
             saving = custody.take_effects();
             assert!(
-                matches!(saving.remove(0), Effect::Finished(it, Reply::Done) if it == handover)
+                matches!(saving.remove(0), Effect::Finished(ticket, Reply::Done)
+                    if ticket == handover)
             );
         }
     });
@@ -351,11 +376,11 @@ fn a_handover_is_confirmed_only_when_its_fence_is_saved() {
 fn a_restored_fence_stays_in_the_file_exactly_until_it_opens() {
     let mut cluster = Cluster::of(&["other"]);
     let fence = json!([{"mark": null, "parts": parts()}]);
-    cluster.start("a", earlier(json!({"other": fence, "silent": fence})));
+    cluster.start("a", previous_run(json!({"other": fence, "silent": fence})));
     cluster.run(5);
     assert_eq!(cluster.waits_for("a"), ["silent"]);
-    cluster.with("a", |it, now| {
-        it.answer(Question::Forget("silent".into()), now)
+    cluster.with("a", |custody, now| {
+        custody.respond(PeerRequest::ForgetNode("silent".into()), now)
     });
     cluster.run(0);
     assert!(cluster.waits_for("a").is_empty());
@@ -365,9 +390,17 @@ fn a_restored_fence_stays_in_the_file_exactly_until_it_opens() {
 fn a_fence_of_another_number_of_shards_is_closed_again() {
     let mut cluster = Cluster::default();
     let parts = json!([parts()[0], parts()[0]]);
-    cluster.start("a", earlier(json!({"b": [{"mark": null, "parts": parts}]})));
+    cluster.start(
+        "a",
+        previous_run(json!({"b": [{"mark": null, "parts": parts}]})),
+    );
     let effects = cluster.with("a", |custody, _| custody.effects.clone());
-    let is_hold = |one: &Effect| matches!(one, Effect::AskShards(_, _, ShardQuestion::Hold { .. }));
+    let is_hold = |effect: &Effect| {
+        matches!(
+            effect,
+            Effect::AskShards(_, _, ShardRequest::CloseFence { .. })
+        )
+    };
     assert!(effects.iter().any(is_hold), "{effects:?}");
     cluster.run(5);
     assert_eq!(cluster.waits_for("a"), ["b"]);
@@ -376,12 +409,12 @@ fn a_fence_of_another_number_of_shards_is_closed_again() {
 #[test]
 fn after_all_nodes_have_stopped_one_that_saw_no_outage_waits_for_the_others() {
     let mut cluster = Cluster::of(&["sent"]);
-    let earlier = Earlier {
-        was_last: true,
+    let previous_run = PreviousRun {
+        was_last_to_stop: true,
         peers: [("sent".into(), 0), ("silent".into(), 0)].into(),
-        ..Earlier::default()
+        ..PreviousRun::default()
     };
-    cluster.start("a", earlier);
+    cluster.start("a", previous_run);
     cluster.run(29);
     assert_eq!(cluster.waits_for("a"), ["silent"]);
     cluster.run(3);
@@ -391,10 +424,13 @@ fn after_all_nodes_have_stopped_one_that_saw_no_outage_waits_for_the_others() {
 #[test]
 fn a_fence_of_an_older_release_is_not_waited_for_by_an_earlier_one() {
     let mut cluster = Cluster::default();
-    let id = crate::marks::id_at(START_MS - 9_000);
-    cluster.start("a", earlier(json!({"b": [{"id": id, "parts": parts()}]})));
+    let id = crate::marks::fence_id_at(START_MS - 9_000);
+    cluster.start(
+        "a",
+        previous_run(json!({"b": [{"id": id, "parts": parts()}]})),
+    );
     let fence = json!([{"id": 7, "parts": parts(), "since_ms": START_MS - 5_000}]);
-    cluster.start("b", earlier(json!({"a": fence})));
+    cluster.start("b", previous_run(json!({"a": fence})));
     cluster.run(5);
     assert!(cluster.waits_for("a").is_empty() && cluster.waits_for("b").is_empty());
 }
@@ -404,7 +440,7 @@ fn the_wait_for_a_silent_node_goes_on_after_a_restart() {
     let mut cluster = Cluster::of(&["a"]);
     cluster.hand_over("silent", "a", 1);
     cluster.run(25);
-    cluster.start("a", earlier(json!(cluster.nodes["a"].saved)));
+    cluster.start("a", previous_run(json!(cluster.nodes["a"].saved)));
     cluster.run(9);
     assert_eq!(cluster.waits_for("a"), ["silent"]);
     cluster.run(5);
@@ -415,7 +451,7 @@ fn the_wait_for_a_silent_node_goes_on_after_a_restart() {
 fn a_crashed_node_is_waited_for_half_a_minute_although_the_receivers_work() {
     let mut cluster = Cluster::of(&["a"]);
     cluster.hand_over("killed", "a", 1);
-    cluster.with("a", |it, now| it.crashed("killed", now));
+    cluster.with("a", |custody, now| custody.on_peer_crashed("killed", now));
     cluster.run(29);
     assert_eq!(cluster.waits_for("a"), ["killed"]);
     cluster.run(3);
@@ -426,30 +462,38 @@ fn a_crashed_node_is_waited_for_half_a_minute_although_the_receivers_work() {
 fn a_target_waits_for_the_owner_before_one_that_crashes() {
     let mut cluster = Cluster::of(&["first", "second", "third"]);
     cluster.members = vec![vec!["first"]];
-    // The first has a backlog, because it waits for a node that is expected back.
+    // The first owner has a backlog, because it waits for a node that is expected back.
     cluster.hand_over("silent", "first", 1);
     let node = "silent".to_owned();
-    cluster.with("first", |it, _| it.hear(Notice::Stays { node }));
+    cluster.with("first", |custody, _| {
+        custody.receive_notice(StopNotice::Stays { node })
+    });
     for (from, to) in [("first", "second"), ("second", "third")] {
         cluster.run(3);
         cluster.hand_over(from, to, 1);
     }
     cluster.run(3);
     cluster.kill("second");
-    cluster.with("third", |it, now| it.crashed("second", now));
+    cluster.with("third", |custody, now| {
+        custody.on_peer_crashed("second", now)
+    });
     cluster.run(60);
     assert_eq!(cluster.waits_for("third"), ["first"]);
 }
 
 #[test]
-fn so_does_a_target_in_an_adopted_log() {
+fn a_target_in_an_adopted_wal_waits_for_the_owner_before_one_that_crashes() {
     let mut cluster = Cluster::of(&["first", "adopter"]);
     cluster.members = vec![vec!["first"]];
     cluster.set_state("first", 204, Some(0));
-    let fence = json!({"parts": parts(), "id": crate::marks::id_at(START_MS)});
-    let fences = earlier(json!({"second": [fence]})).fences;
-    cluster.with("adopter", |it, now| it.adopt(manifest(LOG, 0), fences, now));
-    cluster.with("adopter", |it, now| it.crashed("second", now));
+    let fence = json!({"parts": parts(), "id": crate::marks::fence_id_at(START_MS)});
+    let fences = previous_run(json!({"second": [fence]})).fences;
+    cluster.with("adopter", |custody, now| {
+        custody.adopt(manifest(WAL, 0), fences, now)
+    });
+    cluster.with("adopter", |custody, now| {
+        custody.on_peer_crashed("second", now)
+    });
     cluster.run(60);
     assert_eq!(cluster.waits_for("adopter"), ["first"]);
 }
@@ -458,8 +502,9 @@ fn so_does_a_target_in_an_adopted_log() {
 fn a_resumed_node_lets_its_peers_go_first_but_not_those_that_it_hands_over_to() {
     for (hands_over, waits_for) in [(false, &[][..]), (true, &["a"][..])] {
         let mut cluster = Cluster::of(&["a", "next", "silent"]);
-        (cluster.members, cluster.deaf) = (vec![vec!["next", "silent"]], vec!["silent"]);
-        cluster.with("a", Custody::resumed);
+        cluster.members = vec![vec!["next", "silent"]];
+        cluster.unreachable = vec!["silent"];
+        cluster.with("a", Custody::resume_after_crash);
         cluster.run(1);
         if hands_over {
             cluster.hand_over("a", "next", 1);
@@ -467,7 +512,7 @@ fn a_resumed_node_lets_its_peers_go_first_but_not_those_that_it_hands_over_to() 
         cluster.run(1);
         assert_eq!(cluster.waits_for("a"), ["silent"]);
         assert_eq!(cluster.waits_for("next"), waits_for);
-        cluster.deaf.clear();
+        cluster.unreachable.clear();
         cluster.run(5);
         assert!(cluster.waits_for("a").is_empty() && cluster.waits_for("next").is_empty());
     }
@@ -480,7 +525,9 @@ fn a_silent_node_counts_as_crashed_unless_it_is_expected_back() {
         cluster.hand_over("silent", "a", 1);
         if let Some(at_ms) = heard_ms {
             let node = "silent".to_owned();
-            cluster.with("a", |it, _| it.apply(&Notice::Stays { node }, at_ms));
+            cluster.with("a", |custody, _| {
+                custody.apply_notice(&StopNotice::Stays { node }, at_ms)
+            });
         }
         cluster.run(waits_s - 1);
         assert_eq!(cluster.waits_for("a"), ["silent"]);
@@ -490,21 +537,23 @@ fn a_silent_node_counts_as_crashed_unless_it_is_expected_back() {
 }
 
 #[test]
-fn a_fence_follows_a_log_that_moved_without_a_notice_before_its_node_restarted() {
-    // A fence from after the move is for the log of the node's next run, which is sent.
+fn a_fence_follows_a_wal_that_moved_without_a_notice_before_its_node_restarted() {
+    // A fence from after the move is for the WAL of the node's next run, which is sent.
     for (since_ms, waits_for) in [(START_MS - 1, &["silent"][..]), (START_MS + 1, &[][..])] {
-        for log in [None, Some(LOG.to_owned())] {
+        for wal in [None, Some(WAL.to_owned())] {
             let mut cluster = Cluster::default();
-            let fence = json!([{"parts": parts(), "log": log, "since_ms": since_ms}]);
-            cluster.start("a", earlier(json!({"restarted": fence})));
-            let (node, to, at_ms) = ("restarted".to_owned(), adopted_by("silent"), START_MS);
-            let from = Source { node, log };
-            let moves = vec![MovedLog { from, to, at_ms }];
+            let fence = json!([{"parts": parts(), "log": wal, "since_ms": since_ms}]);
+            cluster.start("a", previous_run(json!({"restarted": fence})));
+            let node = "restarted".to_owned();
+            let to = adopted_by("silent");
+            let at_ms = START_MS;
+            let from = WalLocation { node, log: wal };
+            let moves = vec![MovedWal { from, to, at_ms }];
             cluster.start(
                 "restarted",
-                Earlier {
+                PreviousRun {
                     moves,
-                    ..Earlier::default()
+                    ..PreviousRun::default()
                 },
             );
             cluster.run(5);
@@ -514,56 +563,74 @@ fn a_fence_follows_a_log_that_moved_without_a_notice_before_its_node_restarted()
 }
 
 #[test]
-fn a_node_with_a_new_disk_tells_where_the_log_of_its_old_one_went() {
+fn a_node_with_a_new_disk_tells_where_the_wal_of_its_old_one_went() {
     let mut cluster = Cluster::of(&["witness", "replaced"]);
     cluster.members = vec![vec!["witness"]];
-    let (from, to) = (Source::own_log_of("replaced"), adopted_by("silent"));
-    cluster.with("witness", |it, _| it.hear(Notice::Moved { from, to }));
+    let from = WalLocation::own_wal_of("replaced");
+    let to = adopted_by("silent");
+    cluster.with("witness", |custody, _| {
+        custody.receive_notice(StopNotice::Moved { from, to })
+    });
     let fence = json!([{"parts": parts(), "since_ms": START_MS - 1}]);
-    cluster.start("a", earlier(json!({"replaced": fence})));
+    cluster.start("a", previous_run(json!({"replaced": fence})));
     cluster.run(1);
     assert_eq!(cluster.waits_for("a"), ["silent"]);
 }
 
 #[test]
-fn an_adopted_log_follows_the_logs_that_moved_while_it_was_copied() {
+fn an_adopted_wal_follows_the_wals_that_moved_while_it_was_copied() {
     let mut cluster = Cluster::of(&["a"]);
-    let (from, to) = (Source::own_log_of("b"), adopted_by("c"));
-    cluster.with("a", |it, now| {
-        it.answer(Question::Hear(Notice::Moved { from, to }), now)
+    let from = WalLocation::own_wal_of("b");
+    let to = adopted_by("c");
+    cluster.with("a", |custody, now| {
+        custody.respond(PeerRequest::Notify(StopNotice::Moved { from, to }), now)
     });
-    let fences = earlier(json!({"b": [{"parts": parts(), "since_ms": START_MS - 1}]})).fences;
-    cluster.with("a", |it, now| it.adopt(manifest("1", 0), fences, now));
+    let fences = previous_run(json!({"b": [{"parts": parts(), "since_ms": START_MS - 1}]})).fences;
+    cluster.with("a", |custody, now| {
+        custody.adopt(manifest("1", 0), fences, now)
+    });
     cluster.run(1);
     assert_eq!(cluster.waits_for("a"), ["c"]);
 }
 
 #[test]
-fn an_adopted_log_is_not_called_sent_before_its_shards_send() {
+fn an_adopted_wal_is_not_called_sent_before_its_shards_send() {
     let mut cluster = Cluster::of(&["b"]);
-    cluster.with("b", |it, now| {
-        it.adopt(manifest(LOG, 0), SavedFences::default(), now)
+    cluster.with("b", |custody, now| {
+        custody.adopt(manifest(WAL, 0), SavedFences::default(), now)
     });
-    cluster.start("a", earlier(json!({"b": [{"parts": parts(), "log": LOG}]})));
+    cluster.start(
+        "a",
+        previous_run(json!({"b": [{"parts": parts(), "log": WAL}]})),
+    );
     cluster.run(20);
     assert_eq!(cluster.waits_for("a"), ["b"]);
-    cluster.with("b", |it, now| it.note_sending(LOG, true, 0, now));
+    cluster.with("b", |custody, now| {
+        custody.record_adopted_stats(WAL, true, 0, now)
+    });
     cluster.run(2);
     assert!(cluster.waits_for("a").is_empty());
 }
 
 #[test]
-fn a_log_goes_to_the_peer_that_has_the_least_to_send() {
+fn a_wal_goes_to_the_peer_that_has_the_least_to_send() {
     for (busy, idle) in [("b", "c"), ("c", "b")] {
-        let has_adopted = (Source::own_log_of("d"), adopted_by(busy));
-        let has_restarted = (Source::own_log_of(idle), adopted_by("d"));
+        let has_adopted = (WalLocation::own_wal_of("d"), adopted_by(busy));
+        let has_restarted = (WalLocation::own_wal_of(idle), adopted_by("d"));
         for (from, to) in [has_adopted, has_restarted] {
             let mut cluster = Cluster::of(&["a", "b", "c"]);
             cluster.members = vec![vec!["b", "c"]];
-            cluster.with("a", |it, now| {
-                it.answer(Question::Hear(Notice::Moved { from, to }), now);
-                let (id, kept) = (LOG.replace('0', "f"), vec![7]);
-                it.depart(Some(OwnLog { id, kept }), now);
+            cluster.with("a", |custody, now| {
+                custody.respond(PeerRequest::Notify(StopNotice::Moved { from, to }), now);
+                let id = WAL.replace('0', "f");
+                let kept = vec![7];
+                custody.depart(
+                    Some(OwnWal {
+                        id,
+                        retained_keys: kept,
+                    }),
+                    now,
+                );
             });
             cluster.run(0);
             assert_eq!(cluster.waits_for("a"), [idle]);
@@ -572,13 +639,23 @@ fn a_log_goes_to_the_peer_that_has_the_least_to_send() {
 }
 
 #[test]
-fn a_log_stays_unless_the_adopter_and_all_older_nodes_hear_of_its_move() {
+fn a_wal_stays_unless_the_adopter_and_all_older_nodes_hear_of_its_move() {
     for (deaf, is_discarded) in [("other", true), ("adopter", false), ("old", false)] {
         let mut cluster = Cluster::of(&["a", "adopter", "other", "old"]);
         // The adopter is declared dead during the copy.
-        (cluster.deaf, cluster.members) = (vec![deaf], vec![vec!["adopter"], vec!["other", "old"]]);
-        let (id, kept) = (LOG.to_owned(), vec![7]);
-        cluster.with("a", |it, now| it.depart(Some(OwnLog { id, kept }), now));
+        cluster.unreachable = vec![deaf];
+        cluster.members = vec![vec!["adopter"], vec!["other", "old"]];
+        let id = WAL.to_owned();
+        let kept = vec![7];
+        cluster.with("a", |custody, now| {
+            custody.depart(
+                Some(OwnWal {
+                    id,
+                    retained_keys: kept,
+                }),
+                now,
+            )
+        });
         cluster.run(0);
         assert_eq!(cluster.nodes["a"].is_discarded, is_discarded, "{deaf}");
         // The targets that stay wait for the adopter in the next run.
@@ -586,8 +663,8 @@ fn a_log_stays_unless_the_adopter_and_all_older_nodes_hear_of_its_move() {
     }
 }
 
-/// The minute in which b stops waiting for a, if that is within three hours. `each` sets the scene
-/// twice a minute.
+/// The minute in which b stops waiting for a, if that is within three hours. `each` is called twice
+/// a minute to set the nodes' states.
 fn minute_given_up(each: impl Fn(&mut Cluster, i64)) -> Option<i64> {
     let mut cluster = Cluster::of(&["a", "b"]);
     cluster.hand_over("a", "b", 1);
@@ -609,15 +686,15 @@ fn the_hour_of_a_holder_stands_still_while_this_node_cannot_send() {
     let minute = minute_given_up(|all, minute| {
         all.set_state("a", 0, Some(0));
         let unreached = (30..110).contains(&minute).then(|| "receiver".to_owned());
-        all.with("b", |it, now| {
-            it.set_unreached(Vec::from_iter(unreached), now)
+        all.with("b", |custody, now| {
+            custody.set_unreachable_endpoints(Vec::from_iter(unreached), now)
         });
     });
     assert!(matches!(minute, Some(140..145)), "{minute:?}");
 }
 
 #[test]
-fn a_holder_that_the_receiver_puts_off_is_blamed_only_once_this_node_gets_through() {
+fn a_throttled_holder_is_blamed_only_once_this_node_gets_through() {
     for status in [429, 503] {
         let minute = minute_given_up(|all, minute| {
             all.set_state("a", status, Some(0));
@@ -649,21 +726,23 @@ fn a_silent_node_is_waited_for_until_an_outage_ends_or_for_a_week() {
     for (stays, ends) in [(false, true), (true, true), (true, false)] {
         let mut cluster = Cluster::of(&["a"]);
         cluster.hand_over("silent", "a", 1);
-        cluster.with("a", |it, now| {
-            it.set_unreached(vec!["receiver".to_owned()], now);
+        cluster.with("a", |custody, now| {
+            custody.set_unreachable_endpoints(vec!["receiver".to_owned()], now);
             let node = "silent".to_owned();
             match stays {
-                true => it.hear(Notice::Stays { node }),
-                false => it.crashed(&node, now),
+                true => custody.receive_notice(StopNotice::Stays { node }),
+                false => custody.on_peer_crashed(&node, now),
             }
         });
         cluster.run(1);
-        cluster.elapsed_ms += crate::fences::GONE_MS as u64 - 20_000;
+        cluster.elapsed_ms += crate::fences::GIVE_UP_AFTER_MS as u64 - 20_000;
         cluster.run(10);
         assert_eq!(cluster.waits_for("a"), ["silent"]);
-        assert!(cluster.with("a", |it, now| it.is_muted(now)));
+        assert!(cluster.with("a", |custody, now| custody.needs_probes(now)));
         match ends {
-            true => cluster.with("a", |it, now| it.set_unreached(Vec::new(), now)),
+            true => cluster.with("a", |custody, now| {
+                custody.set_unreachable_endpoints(Vec::new(), now)
+            }),
             false => cluster.run(18),
         }
         cluster.run(2);
@@ -679,31 +758,35 @@ fn the_wait_for_a_dead_node_is_skipped_on_request_and_by_fresh_first() {
     let mut cluster = Cluster::of(&["a"]);
     cluster.hand_over("killed", "a", 1);
     cluster.hand_over("slow", "a", 2);
-    cluster.with("a", |it, now| {
-        it.set_endpoints(&config.remote_write);
-        it.crashed("killed", now);
+    cluster.with("a", |custody, now| {
+        custody.set_endpoints(&config.endpoints());
+        custody.on_peer_crashed("killed", now);
     });
     cluster.run(1);
-    assert_eq!(cluster.nodes["a"].lacking, ["plain"]);
+    assert_eq!(cluster.nodes["a"].unacknowledged, ["plain"]);
     assert_eq!(cluster.waits_for("a"), ["killed", "slow"]);
-    cluster.with("a", |it, _| it.skip_crash_wait());
+    cluster.with("a", |custody, _| custody.skip_crash_wait());
     cluster.run(1);
     assert_eq!(cluster.waits_for("a"), ["slow"]);
 }
 
 #[test]
-fn nothing_waits_for_a_sent_log_that_the_disk_is_slow_to_delete() {
+fn nothing_waits_for_a_sent_wal_that_the_disk_is_slow_to_delete() {
     let mut cluster = Cluster::of(&["b"]);
     cluster.set_state("b", 204, Some(0));
-    cluster.with("b", |it, now| {
-        it.adopt(manifest(LOG, 0), SavedFences::default(), now);
-        assert!(it.note_sending(LOG, false, 0, now) && it.is_sent(LOG));
+    cluster.with("b", |custody, now| {
+        custody.adopt(manifest(WAL, 0), SavedFences::default(), now);
+        assert!(custody.record_adopted_stats(WAL, false, 0, now) && custody.is_sent(WAL));
         assert!(
-            !it.manifests("own", |_| true, Vec::new(), now)
-                .contains_key(LOG)
+            !custody
+                .manifests("own", |_| true, Vec::new(), now)
+                .contains_key(WAL)
         );
     });
-    cluster.start("a", earlier(json!({"b": [{"parts": parts(), "log": LOG}]})));
+    cluster.start(
+        "a",
+        previous_run(json!({"b": [{"parts": parts(), "log": WAL}]})),
+    );
     cluster.run(1);
     assert!(cluster.waits_for("a").is_empty());
 }
@@ -713,67 +796,78 @@ fn bytes_limit_adoption_and_a_copy_that_has_ceased_frees_them() {
     let mut cluster = Cluster::of(&["a"]);
     let takes = |cluster: &mut Cluster, id: u64, bytes| {
         let manifest = manifest(&id.to_string(), bytes);
-        cluster.with("a", |it, now| {
-            it.consider(manifest, false, 1_000, now).is_ok()
+        cluster.with("a", |custody, now| {
+            custody.accept_offer(manifest, false, 1_000, now).is_ok()
         })
     };
     assert!((0..100).all(|id| takes(&mut cluster, id, 10)));
     cluster.run(59);
     assert!(!takes(&mut cluster, 100, 1));
-    assert!(cluster.with("a", |it, now| it.receiving("0", now).is_ok()));
+    assert!(cluster.with("a", |custody, now| {
+        custody.continue_receiving("0", now).is_ok()
+    }));
     cluster.run(2);
-    assert!(cluster.with("a", |it, now| it.receiving("1", now).is_err()));
+    assert!(cluster.with("a", |custody, now| {
+        custody.continue_receiving("1", now).is_err()
+    }));
     assert!(!takes(&mut cluster, 100, 991) && takes(&mut cluster, 100, 990));
-    cluster.with("a", |it, _| it.stop_adopting());
+    cluster.with("a", |custody, _| custody.stop_adopting());
     assert_eq!(
-        cluster.with("a", |it, now| it.receiving("0", now)),
-        Err(STOPPING)
+        cluster.with("a", |custody, now| custody.continue_receiving("0", now)),
+        Err(REFUSAL_STOPPING)
     );
 }
 
 #[test]
-fn retention_takes_from_the_oldest_adopted_log_first() {
-    Cluster::of(&["a"]).with("a", |it, now| {
+fn retention_takes_from_the_oldest_adopted_wal_first() {
+    Cluster::of(&["a"]).with("a", |custody, now| {
         let ids = ["oldest", "middle", "newest"];
         for (id, closed_ms) in ids.into_iter().zip(0..) {
             let mut manifest = manifest(id, 999);
             manifest.closed_ms = closed_ms;
-            it.adopt(manifest, SavedFences::default(), now);
-            it.note_sending(id, true, 100, now);
+            custody.adopt(manifest, SavedFences::default(), now);
+            custody.record_adopted_stats(id, true, 100, now);
         }
-        assert_eq!(ids.map(|id| it.room_for(id, 150)), [0, 50, 150]);
+        assert_eq!(ids.map(|id| custody.capacity_for(id, 150)), [0, 50, 150]);
     });
 }
 
 #[test]
 fn a_backlog_without_an_endpoint_is_kept_for_a_day_and_takes_no_other_with_it() {
     let mut cluster = Cluster::of(&["a"]);
-    let mut manifest = manifest(LOG, 0);
+    let mut manifest = manifest(WAL, 0);
     manifest.endpoints.insert("deleted".to_owned(), 1);
-    cluster.with("a", |it, now| {
+    cluster.with("a", |custody, now| {
         assert_eq!(
-            it.consider(manifest.clone(), false, 0, now),
-            Err(LACKS_ENDPOINT)
+            custody.accept_offer(manifest.clone(), false, 0, now),
+            Err(REFUSAL_MISSING_ENDPOINT)
         );
         assert_eq!(
-            it.consider(manifest.clone(), true, 0, now).unwrap(),
+            custody
+                .accept_offer(manifest.clone(), true, 0, now)
+                .unwrap(),
             ["deleted"]
         );
-        it.adopt(manifest, SavedFences::default(), now);
-        assert_eq!(it.senders(LOG, now), []);
+        custody.adopt(manifest, SavedFences::default(), now);
+        assert_eq!(custody.sending_endpoints(WAL, now), []);
     });
     for (hours, has_backlog, is_sent) in [(23, false, false), (48, true, false), (48, false, true)]
     {
         cluster.elapsed_ms = hours * 3_600_000;
         assert_eq!(
-            cluster.with("a", |it, now| it.note_sending(LOG, has_backlog, 0, now)),
+            cluster.with("a", |custody, now| custody.record_adopted_stats(
+                WAL,
+                has_backlog,
+                0,
+                now
+            )),
             is_sent
         );
     }
 }
 
 #[test]
-fn a_peer_that_lacks_an_endpoint_gets_a_log_only_if_no_other_takes_it() {
+fn a_peer_that_lacks_an_endpoint_gets_a_wal_only_if_no_other_takes_it() {
     for (peers, adopter) in [
         (vec!["b", "unlike"], "b"),
         (vec!["unlike", "b"], "b"),
@@ -781,8 +875,17 @@ fn a_peer_that_lacks_an_endpoint_gets_a_log_only_if_no_other_takes_it() {
     ] {
         let mut cluster = Cluster::of(&["a", "b", "unlike"]);
         cluster.members = vec![peers];
-        let (id, kept) = (LOG.to_owned(), vec![7]);
-        cluster.with("a", |it, now| it.depart(Some(OwnLog { id, kept }), now));
+        let id = WAL.to_owned();
+        let kept = vec![7];
+        cluster.with("a", |custody, now| {
+            custody.depart(
+                Some(OwnWal {
+                    id,
+                    retained_keys: kept,
+                }),
+                now,
+            )
+        });
         cluster.run(0);
         assert_eq!(cluster.waits_for("a"), [adopter]);
     }
@@ -791,13 +894,16 @@ fn a_peer_that_lacks_an_endpoint_gets_a_log_only_if_no_other_takes_it() {
 #[test]
 fn a_handover_is_confirmed_although_the_disk_hangs() {
     let mut cluster = Cluster::of(&["a"]);
-    let from = Source::own_log_of("b");
-    let ticket = cluster.with("a", |it, now| it.receive(from, &[(1, 0)], now));
+    let from = WalLocation::own_wal_of("b");
+    let ticket = cluster.with("a", |custody, now| {
+        custody.close_handover_fence(from, &[(1, 0)], now)
+    });
     for (elapsed_ms, expected) in [(2_000, false), (4_000, true), (6_000, false)] {
         cluster.elapsed_ms = elapsed_ms;
         cluster.with("a", Custody::tick);
-        let effects = cluster.with("a", |it, _| it.take_effects());
-        let confirms = |it: &Effect| matches!(it, Effect::Finished(own, _) if *own == ticket);
+        let effects = cluster.with("a", |custody, _| custody.take_effects());
+        let confirms =
+            |effect: &Effect| matches!(effect, Effect::Finished(own, _) if *own == ticket);
         assert_eq!(effects.iter().any(confirms), expected);
     }
 }
@@ -811,9 +917,9 @@ fn fences_follow_a_disk_to_its_new_name_unless_it_is_a_copy() {
         let name = Some("old".to_owned());
         cluster.start(
             "new",
-            Earlier {
+            PreviousRun {
                 name,
-                ..Earlier::default()
+                ..PreviousRun::default()
             },
         );
         cluster.set_state("new", 503, Some(0));
@@ -826,13 +932,13 @@ fn fences_follow_a_disk_to_its_new_name_unless_it_is_a_copy() {
 fn a_late_mark_ends_where_a_later_fence_begins() {
     let mut cluster = Cluster::of(&["a"]);
     cluster.run(1);
-    let id = crate::marks::id_at(cluster.now().unix_ms);
+    let id = crate::marks::fence_id_at(cluster.now().unix_ms);
     cluster.run(1);
     cluster.hand_over("silent", "a", 1);
     let fence = cluster.nodes["a"].end.0;
     cluster.run(20);
     cluster.with("a", |custody, now| {
-        custody.answer(Question::Marks(OWN, vec![id]), now);
+        custody.respond(PeerRequest::Marks(OWN_WAL, vec![id]), now);
         let [Effect::AskShards(ticket, ..)] = custody.take_effects()[..] else {
             panic!("the shards are not asked");
         };
@@ -850,12 +956,14 @@ fn a_node_without_a_quorum_waits_longer_only_after_an_outage() {
         let mut cluster = Cluster::of(&["a"]);
         cluster.hand_over("b", "a", 1);
         cluster.with("a", |custody, now| {
-            custody.set_unreached(outage, now);
-            custody.note_event(&Event::Isolated(true), now);
-            custody.crashed("b", now);
+            custody.set_unreachable_endpoints(outage, now);
+            custody.on_cluster_event(&Event::Isolated(true), now);
+            custody.on_peer_crashed("b", now);
         });
         cluster.run(900);
-        cluster.with("a", |custody, now| custody.set_unreached(Vec::new(), now));
+        cluster.with("a", |custody, now| {
+            custody.set_unreachable_endpoints(Vec::new(), now)
+        });
         cluster.run(400);
         assert_eq!(!cluster.waits_for("a").is_empty(), waits);
         cluster.run(220);
@@ -869,9 +977,10 @@ fn without_a_quorum_the_wait_for_a_dead_node_begins_with_the_takeover() {
     cluster.hand_over("b", "a", 1);
     cluster.run(25);
     cluster.with("a", |custody, now| {
-        let (name, by_command) = ("b".into(), false);
-        custody.note_event(&Event::Forgot { name, by_command }, now);
-        custody.crashed("b", now);
+        let name = "b".into();
+        let by_command = false;
+        custody.on_cluster_event(&Event::Forgot { name, by_command }, now);
+        custody.on_peer_crashed("b", now);
     });
     cluster.run(28);
     assert!(!cluster.waits_for("a").is_empty());
@@ -885,14 +994,14 @@ fn a_fence_that_has_opened_for_healthy_tenants_does_so_again_after_a_restart() {
     cluster.hand_over("b", "a", 1);
     // After the restart, only the failing tenant makes requests.
     for status in [204, 503] {
-        cluster.with("a", |custody, now| custody.crashed("b", now));
+        cluster.with("a", |custody, now| custody.on_peer_crashed("b", now));
         cluster.set_state("a", status, Some(START_MS));
         let node = cluster.nodes.get_mut("a").unwrap();
         node.state.as_mut().unwrap().stats.batches_pending = 1;
         node.behind = vec!["receiver\0failing".to_owned()];
         cluster.run(40);
-        assert_eq!(cluster.nodes["a"].lacking, ["receiver\0failing"]);
-        cluster.start("a", earlier(json!(cluster.nodes["a"].saved)));
+        assert_eq!(cluster.nodes["a"].unacknowledged, ["receiver\0failing"]);
+        cluster.start("a", previous_run(json!(cluster.nodes["a"].saved)));
     }
 }
 
@@ -902,18 +1011,24 @@ fn a_peer_can_show_that_only_one_tenant_fails() {
         let mut cluster = Cluster::of(&["a", "peer"]);
         cluster.members = vec![vec!["peer"]];
         cluster.hand_over("b", "a", 1);
-        cluster.with("a", |custody, now| custody.crashed("b", now));
+        cluster.with("a", |custody, now| custody.on_peer_crashed("b", now));
         cluster.run(25);
         cluster.set_state("a", 503, Some(START_MS));
         cluster.set_state("peer", status, Some(START_MS));
-        let error = cluster.nodes["a"].state.clone().unwrap().answer;
+        let error = cluster.nodes["a"].state.clone().unwrap().response;
         for node in cluster.nodes.values_mut() {
             let state = node.state.as_mut().unwrap();
-            (state.stats.batches_pending, state.error) = (1, error.clone());
+            state.stats.batches_pending = 1;
+            state.error = error.clone();
             node.behind = vec!["receiver\0failing".to_owned()];
         }
         cluster.run(10);
-        let is_kept = |entry| cluster.nodes["a"].lacking.iter().any(|it| it == entry);
+        let is_kept = |entry| {
+            cluster.nodes["a"]
+                .unacknowledged
+                .iter()
+                .any(|blocked| blocked == entry)
+        };
         assert_eq!(
             ["receiver\0failing", "receiver"].map(is_kept),
             [true, is_whole_kept]
@@ -922,7 +1037,7 @@ fn a_peer_can_show_that_only_one_tenant_fails() {
 }
 
 #[test]
-fn a_first_owner_waits_for_a_last_one_that_is_slow_to_stop() {
+fn a_bootstrap_node_waits_for_a_previous_owner_that_is_slow_to_stop() {
     for (members, has_told, seconds) in [
         (vec![], false, 15),
         (vec!["b"], true, 15),
@@ -931,14 +1046,16 @@ fn a_first_owner_waits_for_a_last_one_that_is_slow_to_stop() {
         let mut cluster = Cluster::of(&["a"]);
         cluster.members = vec![vec!["b"]];
         cluster.with("a", |custody, now| {
-            custody.first_fences = Some(crate::marks::id_at(now.unix_ms));
-            custody.follow_all(now);
+            custody.bootstrap_fence_id = Some(crate::marks::fence_id_at(now.unix_ms));
+            custody.wait_for_all_wals(now);
         });
         cluster.run(120);
         assert!(cluster.waits_for("a").contains(&"b".to_owned()));
         cluster.members = vec![members];
         if has_told {
-            cluster.with("a", |it, _| it.hear(Notice::Stays { node: "b".into() }));
+            cluster.with("a", |custody, _| {
+                custody.receive_notice(StopNotice::Stays { node: "b".into() })
+            });
         }
         cluster.run(seconds);
         assert!(!cluster.waits_for("a").contains(&"b".to_owned()));
@@ -986,7 +1103,7 @@ fn the_wait_for_a_holder_that_dies_begins_when_its_watch_fails() {
     cluster.hand_over("b", "a", 1);
     cluster.run(7);
     cluster.kill("b");
-    cluster.with("a", |custody, now| custody.crashed("b", now));
+    cluster.with("a", |custody, now| custody.on_peer_crashed("b", now));
     cluster.run(29);
     assert!(cluster.waits_for("a").contains(&"b".to_owned()));
     cluster.run(2);
@@ -1003,25 +1120,26 @@ fn a_holder_that_is_merely_slow_to_send_is_no_sign_of_backlogs() {
         cluster.nodes.get_mut("b").unwrap().behind = behind;
         cluster.run(2);
         assert_eq!(
-            cluster.with("a", |it, now| it.logs[&OWN].awaits_backlog(now)),
+            cluster.with("a", |custody, now| custody.wals[&OWN_WAL]
+                .awaits_backlog(now)),
             is_sign
         );
     }
 }
 
 #[test]
-fn the_shards_get_one_fence_for_all_logs_also_after_a_restart() {
+fn the_shards_get_one_fence_for_all_wals_also_after_a_restart() {
     let mut cluster = Cluster::of(&["a"]);
     cluster.members = vec![vec!["b", "c", "d"]];
-    cluster.with("a", Custody::follow_all);
+    cluster.with("a", Custody::wait_for_all_wals);
     for _restart in 0..2 {
         cluster.run(0);
         assert_eq!(cluster.waits_for("a"), ["b", "c", "d"]);
-        let numbers = cluster.with("a", |it, _| {
-            BTreeSet::from_iter(it.all_waits().map(|wait| wait.number))
+        let numbers = cluster.with("a", |custody, _| {
+            BTreeSet::from_iter(custody.all_waits().map(|wait| wait.number))
         });
         assert_eq!(numbers.len(), 1);
-        cluster.start("a", earlier(json!(cluster.nodes["a"].saved)));
+        cluster.start("a", previous_run(json!(cluster.nodes["a"].saved)));
     }
 }
 

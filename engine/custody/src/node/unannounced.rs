@@ -1,265 +1,303 @@
-//! Keeps targets in order whose chain of handovers is broken, or never began.
+//! Keeps the samples of *unannounced* targets in order, which are those that start without a
+//! handover.
 //!
-//! They wait for the nodes that have owned them recently. After an outage any log may have samples
-//! of them, so they then wait for all. Finding out which case it is takes a moment, during which a
-//! gate holds them back.
+//! Such targets wait for the nodes that have owned them recently. After an outage any WAL may have
+//! samples of them, so they then wait for all WALs. Finding out which case applies takes a moment,
+//! during which a *gate*, a provisional fence, holds their samples back.
+//!
+//! A node that keeps its targets over a crash is on *probation* for a moment: a gate holds back all
+//! its samples, because peers may be taking those targets over at the same time.
 
-use super::notices::AfterInherit;
-use super::{AfterSave, Custody, LogsFor, MembersFor, OWN, Pending};
-use crate::arrivals::{Assigned, Peers, RECENT_MS, Unannounced};
-use crate::effects::{Effect, Member, Opening, Reply, ShardQuestion};
-use crate::fences::{Basis, Place, Targets, Wait};
-use crate::marks::{id_at, number_of, time_of};
-use crate::protocol::{LogId, Notice, Source};
-use crate::receivers::{self, USUAL_LAG_MS};
+use super::notices::AfterNoticeSync;
+use super::{AfterSave, Custody, MemberListPurpose, OWN_WAL, Pending, WalListPurpose};
+use crate::arrivals::{AssignedTarget, RECENT_WINDOW_MS, RecentPeers, UnannouncedTargets};
+use crate::effects::{Effect, FenceOpening, Member, Reply, ShardRequest};
+use crate::fences::{FencePoint, FenceWait, TargetsByShard, WaitBasis};
+use crate::marks::{fence_id_at, fence_number, fence_time_ms};
+use crate::protocol::{StopNotice, WalId, WalLocation};
+use crate::receivers::{self, NORMAL_LAG_MS_MAX};
 use ringscrape_cluster::{Now, Timeline};
 use ringscrape_remote_write::internal::EVERY_TARGET;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-/// An owner that has had its targets until so lately may not know yet that they have moved.
-const LATELY_MS: u64 = 1_500;
-/// How long the news of a node's return may take to spread.
+/// A node that owned the targets less than this long ago may not know yet that they have moved.
+const OWNER_UNAWARE_MS: u64 = 1_500;
+/// How long a node holds its samples back after it resumes from a crash. The news of its return may
+/// take this long to spread.
 pub(super) const PROBATION_MS: u64 = 1_500;
-/// How long a starved node may take to learn that its targets have moved.
-const STARVED_MS: u64 = 5_000;
+/// How long an overloaded node may take to learn that its targets have moved.
+const STARVED_OWNER_LAG_MS: u64 = 5_000;
 
-/// Logs, each with how many ms ago its holder last had targets.
-pub(super) type Logs = BTreeMap<Source, u64>;
+/// WALs to wait for, each with how many ms ago its holder last had targets.
+pub(super) type CandidateWals = BTreeMap<WalLocation, u64>;
 
-/// A gate that is to be replaced by fences.
+/// A provisional fence, which holds samples back until it is known which WALs they must wait for.
 #[derive(Debug)]
 pub(super) struct Gate {
+    /// Identifies the gate in messages to the shards.
     number: u64,
-    /// The id of those fences.
+    /// The id of the fences that will replace the gate.
     id: u64,
-    found: Unannounced,
+    unannounced: UnannouncedTargets,
 }
 
-/// The logs for which the moved targets of a gate wait, beside those of their recent owners.
+/// Which WALs a gate's moved targets wait for, in addition to those of their recent owners.
 #[derive(Debug, Clone, Copy)]
-pub(super) enum Scope {
+pub(super) enum WaitScope {
+    /// No further WALs.
     None,
-    /// All, if there are signs of backlogs.
-    Backlogs,
-    /// All that this node knows.
-    Known,
-    /// All, after it has asked its peers for those that have moved.
-    All,
-    /// The adopted ones among these.
+    /// All WALs if there are signs of backlogs, and otherwise none.
+    AllIfBacklogs,
+    /// All WALs that this node knows of.
+    AllKnown,
+    /// All WALs, after this node has asked its peers which ones have moved.
+    AllAfterSync,
+    /// Only the adopted WALs, after this node has asked its peers which ones have moved.
     Adopted,
 }
 
-/// The gate of a node that has resumed after a crash.
+/// The gate that holds back a node's samples for a moment after it has resumed from a crash.
 pub(super) struct Probation {
+    /// The gate's number, which identifies it in messages to the shards.
     fence: u64,
-    /// When and where it was closed.
-    place: Place,
+    /// When and where the gate was closed.
+    point: FencePoint,
     pub(super) until_ms: u64,
 }
 
-fn all_targets() -> Unannounced {
-    Unannounced {
-        moved: vec![EVERY_TARGET],
-        ..Unannounced::default()
+fn all_targets() -> UnannouncedTargets {
+    UnannouncedTargets {
+        moved_keys: vec![EVERY_TARGET],
+        ..UnannouncedTargets::default()
     }
 }
 
 impl Custody {
     /// Sets the owners of all targets. Call `assign` next, with the changes that follow from them.
     pub fn set_timeline(&mut self, timeline: Arc<Timeline>, now: Now) {
-        self.whereabouts
-            .allow_for(timeline.view_at(i64::MAX).members().len());
-        self.inherit_notices(AfterInherit::Nothing);
-        self.rejoin(timeline.view_at(now.unix_ms), now);
-        let (known, before) = (self.peers(now), self.arrivals.timeline());
-        let is_first_owner = self.arrivals.set_timeline(timeline.clone(), now.unix_ms);
+        self.notice_history
+            .grow_for_members(timeline.view_at(i64::MAX).members().len());
+        self.sync_notices_then(AfterNoticeSync::Nothing);
+        self.shorten_restart_waits(timeline.view_at(now.unix_ms), now);
+        let known = self.recent_peers(now);
+        let before = self.arrivals.timeline();
+        let is_bootstrap_node = self.arrivals.set_timeline(timeline.clone(), now.unix_ms);
         self.now = now;
-        self.follow_newcomers(&known);
-        let (last, before) = (timeline.view_at(i64::MAX), before.as_deref());
-        let was_owner =
-            |node: &str| before.is_some_and(|it| it.view_at(i64::MAX).index_of(node).is_some());
-        self.retry_silent(|node| last.index_of(node).is_some() && !was_owner(node));
-        if is_first_owner {
-            self.first_fences = Some(id_at(now.unix_ms));
-            self.follow_all(now);
+        self.wait_for_new_peers(&known);
+        let last = timeline.view_at(i64::MAX);
+        let before = before.as_deref();
+        let was_owner = |node: &str| {
+            before.is_some_and(|timeline| timeline.view_at(i64::MAX).index_of(node).is_some())
+        };
+        self.retry_silent_holders(|node| last.index_of(node).is_some() && !was_owner(node));
+        if is_bootstrap_node {
+            self.bootstrap_fence_id = Some(fence_id_at(now.unix_ms));
+            self.wait_for_all_wals(now);
         }
-        self.follow_results(&timeline, is_first_owner, now);
+        self.fence_results(&timeline, is_bootstrap_node, now);
     }
 
-    /// Takes note of a change of this node's targets, or of a part if it `has_more`. Each removed
-    /// key comes with whether its series become stale. Returns whether there are effects that must
-    /// reach the shards before the change does.
+    /// Records a change of this node's targets. `has_more` is true if further parts of the same
+    /// change follow. Each removed key comes with whether its series become stale. Returns whether
+    /// there are effects that must reach the shards before the change does.
     pub fn assign(
         &mut self,
         removed: impl Iterator<Item = (u64, bool)>,
-        added: impl Iterator<Item = Assigned>,
+        added: impl Iterator<Item = AssignedTarget>,
         has_more: bool,
         now: Now,
     ) -> bool {
         self.now = now;
-        // The targets that a node has kept over its crash wait for all logs anyway.
-        let (is_resuming, mut has_ending) = (self.probation.is_some(), false);
-        let is_noted = is_resuming || self.probation_of_kept.is_some();
-        let added = added.inspect(|one| {
-            has_ending |= one.is_ending;
-            if is_noted && one.is_ending {
-                self.kept.remove(&one.key);
-            } else if is_resuming && one.from_ms <= now.unix_ms {
-                self.kept.insert(one.key);
+        // The targets that a node has kept over its crash wait for all WALs anyway.
+        let is_resuming = self.probation.is_some();
+        let mut has_ending = false;
+        let is_noted = is_resuming || self.retained_probation.is_some();
+        let added = added.inspect(|assigned| {
+            has_ending |= assigned.is_ending;
+            if is_noted && assigned.is_ending {
+                self.retained_keys.remove(&assigned.key);
+            } else if is_resuming && assigned.from_ms <= now.unix_ms {
+                self.retained_keys.insert(assigned.key);
             }
         });
-        let is_new =
-            |one: &Assigned| !is_resuming || one.is_after_crash || one.from_ms > now.unix_ms;
-        (self.arrivals).assign(removed, added.filter(is_new), has_more, now.unix_ms);
+        let is_new = |assigned: &AssignedTarget| {
+            !is_resuming || assigned.is_after_crash || assigned.from_ms > now.unix_ms
+        };
+        self.arrivals
+            .assign(removed, added.filter(is_new), has_more, now.unix_ms);
         if has_ending {
             self.end_probation(false);
         }
         self.hold_unannounced();
-        !self.effects.is_empty() || self.own().gates_for_all > 0
+        !self.effects.is_empty() || self.own_wal_mut().all_target_gate_count > 0
     }
 
-    /// The other nodes that may have unsent samples, for `Earlier::peers` of the next run.
-    pub fn peers(&mut self, now: Now) -> Peers {
+    /// The other nodes that may have unsent samples. They are saved for the next run's
+    /// `PreviousRun`.
+    pub fn recent_peers(&mut self, now: Now) -> RecentPeers {
         self.arrivals.peers(now.unix_ms)
     }
 
-    /// Makes all new samples wait for what any node has logged so far. A cluster's first owner, or
-    /// one that has stood still, cannot know who has had its targets.
-    pub fn follow_all(&mut self, now: Now) {
+    /// Makes all new samples wait for what any node has written to its WAL so far. This is for a
+    /// bootstrap node or a process that was suspended, which cannot know who has scraped its
+    /// targets.
+    pub fn wait_for_all_wals(&mut self, now: Now) {
         self.now = now;
-        self.own().gates_for_all += 1;
-        self.close_gate(all_targets(), Scope::Known);
+        self.own_wal_mut().all_target_gate_count += 1;
+        self.close_gate(all_targets(), WaitScope::AllKnown);
     }
 
-    /// Makes all new samples wait for the logs that have been adopted. Any of them may have what
-    /// was pushed to an earlier run, since pushed series have no owner that would hand them over.
-    pub fn follow_moved(&mut self, now: Now) {
+    /// Makes all new samples wait for the WALs that any node has adopted. Any of them may have
+    /// samples that were pushed to an earlier run, since pushed series have no owner that would
+    /// hand them over.
+    pub fn wait_for_moved_wals(&mut self, now: Now) {
         self.now = now;
-        self.own().gates_for_all += 1;
-        self.close_gate(all_targets(), Scope::Adopted);
+        self.own_wal_mut().all_target_gate_count += 1;
+        self.close_gate(all_targets(), WaitScope::Adopted);
     }
 
     /// Records that this node has kept the targets of its crashed run. Peers may be taking them
-    /// over at this very moment, so its samples wait until they have heard of it.
-    pub fn resumed(&mut self, now: Now) {
+    /// over at this very moment, so its samples are held back until the peers have learned of its
+    /// return.
+    pub fn resume_after_crash(&mut self, now: Now) {
         self.now = now;
-        self.note_own_crash();
-        let fence = number_of(id_at(now.unix_ms), self.number());
-        let (targets, from) = (self.by_shard(&[EVERY_TARGET]), None);
-        let hold = ShardQuestion::Hold {
+        self.record_own_crash();
+        let fence = fence_number(fence_id_at(now.unix_ms), self.next_number());
+        let targets = self.group_by_shard(&[EVERY_TARGET]);
+        let from = None;
+        let hold = ShardRequest::CloseFence {
             fence,
             targets,
             from,
         };
-        self.own().gates_for_all += 1;
-        self.ask_shards(&OWN, hold, Pending::Probation(fence, now));
+        self.own_wal_mut().all_target_gate_count += 1;
+        self.ask_shards(&OWN_WAL, hold, Pending::ProbationGatePosition(fence, now));
     }
 
     pub(super) fn begin_probation(&mut self, fence: u64, resumed: Now, reply: Reply) {
         self.end_probation(false);
         self.probation = Some(Probation {
             fence,
-            place: (id_at(resumed.unix_ms), self.positions_in(reply)),
+            point: (fence_id_at(resumed.unix_ms), self.positions_in(reply)),
             until_ms: resumed.monotonic_ms + PROBATION_MS,
         });
     }
 
-    /// Ends the wait that `resumed` began. A peer that has taken targets over meanwhile has scraped
-    /// the same slots and earlier ones, so its samples are sent first. If this node hands targets
-    /// over, the wait ends for them before it `is_over`. They then wait only for takeovers from
-    /// before the node's return, not for their new owners. The targets that stay go on waiting.
+    /// Ends the probation that `resume_after_crash` began, and replaces its gate with a fence for
+    /// all WALs. A peer that has taken targets over meanwhile has scraped the same slots and
+    /// earlier ones, so its samples are sent first.
+    ///
+    /// `is_over` is false if the probation ends early because this node hands targets over. Those
+    /// targets then wait only for takeovers from before the node's return, not for their new
+    /// owners. The targets that stay remain on probation behind a gate of their own.
     pub(super) fn end_probation(&mut self, is_over: bool) {
         let Some(Probation {
             fence,
-            mut place,
+            mut point,
             until_ms,
         }) = self.probation.take()
         else {
             return;
         };
         if is_over {
-            place.0 = id_at(self.now.unix_ms);
-            self.kept.clear();
-        } else if !self.kept.is_empty() && self.probation_of_kept.is_none() {
-            self.hold_kept(place.clone(), until_ms);
+            point.0 = fence_id_at(self.now.unix_ms);
+            self.retained_keys.clear();
+        } else if !self.retained_keys.is_empty() && self.retained_probation.is_none() {
+            self.hold_retained_targets(point.clone(), until_ms);
         }
         let gate = Gate {
             number: fence,
-            id: place.0,
-            found: all_targets(),
+            id: point.0,
+            unannounced: all_targets(),
         };
-        self.list_all_logs(LogsFor::Gate(gate, place.1));
+        self.list_all_wals(WalListPurpose::Gate(gate, point.1));
     }
 
-    fn hold_kept(&mut self, place: Place, until_ms: u64) {
-        let fence = number_of(place.0, self.number());
-        let hold = ShardQuestion::Hold {
+    fn hold_retained_targets(&mut self, point: FencePoint, until_ms: u64) {
+        let fence = fence_number(point.0, self.next_number());
+        let hold = ShardRequest::CloseFence {
             fence,
-            targets: self.by_shard(&Vec::from_iter(self.kept.iter().copied())),
-            from: Some(place.1.clone()),
+            targets: self.group_by_shard(&Vec::from_iter(self.retained_keys.iter().copied())),
+            from: Some(point.1.clone()),
         };
-        self.ask_shards(&OWN, hold, Pending::Ignored);
-        self.probation_of_kept = Some(Probation {
+        self.ask_shards(&OWN_WAL, hold, Pending::Ignored);
+        self.retained_probation = Some(Probation {
             fence,
-            place,
+            point,
             until_ms,
         });
     }
 
+    /// Ends the probations that have expired, and closes a gate for the targets that are about to
+    /// start without a handover.
     pub(super) fn hold_unannounced(&mut self) {
-        if let Some(over) =
-            (self.probation_of_kept).take_if(|one| one.until_ms <= self.now.monotonic_ms)
+        if let Some(over) = self
+            .retained_probation
+            .take_if(|probation| probation.until_ms <= self.now.monotonic_ms)
         {
-            let place = (id_at(self.now.unix_ms), over.place.1);
-            let kept = Vec::from_iter(std::mem::take(&mut self.kept));
-            self.list_all_logs(LogsFor::Kept(over.fence, place, kept));
+            let point = (fence_id_at(self.now.unix_ms), over.point.1);
+            let retained_keys = Vec::from_iter(std::mem::take(&mut self.retained_keys));
+            self.list_all_wals(WalListPurpose::RetainedTargets(
+                over.fence,
+                point,
+                retained_keys,
+            ));
         }
-        if (self.probation.as_ref()).is_some_and(|one| one.until_ms <= self.now.monotonic_ms) {
+        if self
+            .probation
+            .as_ref()
+            .is_some_and(|probation| probation.until_ms <= self.now.monotonic_ms)
+        {
             self.end_probation(true);
         }
-        let found = self.arrivals.take_due(self.now.unix_ms);
-        match found.moved.is_empty() {
-            true => self.close_gate(found, Scope::None),
-            false => self.close_gate(found, Scope::Backlogs),
+        let unannounced = self.arrivals.take_due(self.now.unix_ms);
+        match unannounced.moved_keys.is_empty() {
+            true => self.close_gate(unannounced, WaitScope::None),
+            false => self.close_gate(unannounced, WaitScope::AllIfBacklogs),
         }
     }
 
     /// Makes these targets wait as if they had come from `node`, which had them until `until_ms`.
-    pub(super) fn hold_for_node(&mut self, keys: Vec<u64>, (node, until_ms): (String, i64)) {
-        let found = Unannounced {
+    pub(super) fn hold_for_former_owner(&mut self, keys: Vec<u64>, node: String, until_ms: i64) {
+        let unannounced = UnannouncedTargets {
             by_owner: [(node, (until_ms, keys.clone()))].into(),
-            moved: keys,
+            moved_keys: keys,
         };
-        self.close_gate(found, Scope::Backlogs);
+        self.close_gate(unannounced, WaitScope::AllIfBacklogs);
     }
 
-    /// Makes these targets wait for what `node` has logged so far, unless it does not answer.
-    pub(super) fn hold_for_running(&mut self, keys: Vec<u64>, node: String) {
-        let found = Unannounced {
+    /// Makes these targets wait for what `node` has written to its WAL so far. The wait ends soon
+    /// if that node does not respond.
+    pub(super) fn hold_for_running_node(&mut self, keys: Vec<u64>, node: String) {
+        let unannounced = UnannouncedTargets {
             by_owner: [(node, (0, keys))].into(),
-            ..Unannounced::default()
+            ..UnannouncedTargets::default()
         };
-        self.close_gate(found, Scope::None);
+        self.close_gate(unannounced, WaitScope::None);
     }
 
-    pub(super) fn hold_for_all_logs(&mut self, moved: Vec<u64>) {
-        let found = Unannounced {
-            moved,
-            ..Unannounced::default()
+    pub(super) fn hold_for_all_wals(&mut self, moved: Vec<u64>) {
+        let unannounced = UnannouncedTargets {
+            moved_keys: moved,
+            ..UnannouncedTargets::default()
         };
-        self.close_gate(found, Scope::All);
+        self.close_gate(unannounced, WaitScope::AllAfterSync);
     }
 
-    fn close_gate(&mut self, found: Unannounced, scope: Scope) {
-        let owned = found.by_owner.values().flat_map(|(_, keys)| keys);
-        let keys = Vec::from_iter(BTreeSet::from_iter(owned.chain(&found.moved).copied()));
+    fn close_gate(&mut self, unannounced: UnannouncedTargets, scope: WaitScope) {
+        let owned = unannounced.by_owner.values().flat_map(|(_, keys)| keys);
+        let keys = Vec::from_iter(BTreeSet::from_iter(
+            owned.chain(&unannounced.moved_keys).copied(),
+        ));
         if keys.is_empty() {
             return;
         }
-        let (id, targets) = (id_at(self.now.unix_ms), self.by_shard(&keys));
-        let (fence, from) = (number_of(id, self.number()), None);
-        let hold = ShardQuestion::Hold {
+        let id = fence_id_at(self.now.unix_ms);
+        let targets = self.group_by_shard(&keys);
+        let fence = fence_number(id, self.next_number());
+        let from = None;
+        let hold = ShardRequest::CloseFence {
             fence,
             targets,
             from,
@@ -267,230 +305,284 @@ impl Custody {
         let gate = Gate {
             number: fence,
             id,
-            found,
+            unannounced,
         };
-        self.ask_shards(&OWN, hold, Pending::Gate(gate, scope));
+        self.ask_shards(&OWN_WAL, hold, Pending::GatePosition(gate, scope));
     }
 
-    pub(super) fn on_gate_closed(&mut self, gate: Gate, scope: Scope, reply: Reply) {
+    pub(super) fn on_gate_closed(&mut self, gate: Gate, scope: WaitScope, reply: Reply) {
         let from = self.positions_in(reply);
-        if self.first_fences == Some(gate.id) {
-            self.note_founding((gate.id, from.clone()));
+        if self.bootstrap_fence_id == Some(gate.id) {
+            self.record_bootstrap((gate.id, from.clone()));
         }
         match scope {
-            Scope::None => self.use_logs(LogsFor::Gate(gate, from), Logs::new()),
-            Scope::Backlogs => self.list_backlogs(LogsFor::Gate(gate, from)),
-            Scope::Known => self.list_all_logs(LogsFor::Gate(gate, from)),
-            Scope::All => self.inherit_notices(AfterInherit::List(LogsFor::Gate(gate, from))),
-            Scope::Adopted => {
-                self.inherit_notices(AfterInherit::List(LogsFor::AdoptedGate(gate, from)))
+            WaitScope::None => {
+                self.continue_with_wals(WalListPurpose::Gate(gate, from), CandidateWals::new())
             }
+            WaitScope::AllIfBacklogs => {
+                self.list_wals_if_backlogs(WalListPurpose::Gate(gate, from))
+            }
+            WaitScope::AllKnown => self.list_all_wals(WalListPurpose::Gate(gate, from)),
+            WaitScope::AllAfterSync => {
+                self.sync_notices_then(AfterNoticeSync::ListWals(WalListPurpose::Gate(gate, from)))
+            }
+            WaitScope::Adopted => self.sync_notices_then(AfterNoticeSync::ListWals(
+                WalListPurpose::AdoptedGate(gate, from),
+            )),
         }
     }
 
-    pub(super) fn use_logs(&mut self, purpose: LogsFor, mut logs: Logs) {
+    pub(super) fn continue_with_wals(&mut self, purpose: WalListPurpose, mut wals: CandidateWals) {
         match purpose {
-            LogsFor::Gate(gate, from) => {
-                self.replace_gate(gate.number, (gate.id, from), gate.found, logs);
+            WalListPurpose::Gate(gate, from) => {
+                self.replace_gate(gate.number, (gate.id, from), gate.unannounced, wals);
             }
-            LogsFor::AdoptedGate(gate, from) => {
-                logs.retain(|source, _| source.log.is_some());
-                self.use_logs(LogsFor::Gate(gate, from), logs);
+            WalListPurpose::AdoptedGate(gate, from) => {
+                wals.retain(|source, _| source.log.is_some());
+                self.continue_with_wals(WalListPurpose::Gate(gate, from), wals);
             }
-            LogsFor::Kept(gate, place, kept) => {
-                // They are no guesses, since a handover would cover only the later records.
-                if !kept.is_empty() {
-                    self.close_at(&OWN, &place, &logs, &self.by_shard(&kept), Basis::Known);
+            WalListPurpose::RetainedTargets(gate, point, retained_keys) => {
+                // These waits are not marked as guesses, which a handover would end: a handover
+                // would cover only the later records.
+                if !retained_keys.is_empty() {
+                    self.close_fence_at(
+                        &OWN_WAL,
+                        &point,
+                        &wals,
+                        &self.group_by_shard(&retained_keys),
+                        WaitBasis::Known,
+                    );
                 }
-                self.replace_gate(gate, place, Unannounced::default(), Logs::new());
+                self.replace_gate(
+                    gate,
+                    point,
+                    UnannouncedTargets::default(),
+                    CandidateWals::new(),
+                );
             }
-            LogsFor::Crash(node, links) => {
-                logs.insert(Source::own_log_of(&self.me), 0);
-                logs.retain(|source, _| source.node != node);
-                for (id, place, targets) in links {
-                    let mut others = logs.clone();
-                    others.retain(|source, _| (&source.node, &source.log) != (&self.me, &id));
-                    self.close_at(&id, &place, &others, &targets, Basis::Known);
+            WalListPurpose::Crash(node, links) => {
+                wals.insert(WalLocation::own_wal_of(&self.node_name), 0);
+                wals.retain(|source, _| source.node != node);
+                for (id, point, targets) in links {
+                    let mut others = wals.clone();
+                    others
+                        .retain(|source, _| (&source.node, &source.log) != (&self.node_name, &id));
+                    self.close_fence_at(&id, &point, &others, &targets, WaitBasis::Known);
                 }
                 self.treat_as_crashed(&node);
             }
-            LogsFor::Reunion(guesses) => {
-                for (place, targets) in guesses {
-                    self.close_at(&OWN, &place, &logs, &targets, Basis::Guess);
+            WalListPurpose::PartitionHealed(guesses) => {
+                for (point, targets) in guesses {
+                    self.close_fence_at(&OWN_WAL, &point, &wals, &targets, WaitBasis::Guess);
                 }
             }
-            LogsFor::Newcomers(id, peers, places) => {
-                logs.retain(|log, _| peers.contains_key(&log.node));
-                self.close_all_at(&id, &places, &logs);
+            WalListPurpose::NewPeers(id, peers, points) => {
+                wals.retain(|wal, _| peers.contains_key(&wal.node));
+                self.close_bootstrap_fences(&id, &points, &wals);
             }
         }
     }
 
-    /// Closes a fence for each recent owner and one for all the `others`, and opens the gate.
-    fn replace_gate(&mut self, gate: u64, place: Place, found: Unannounced, others: Logs) {
-        self.own().gates_for_all -= u32::from(found.moved == [EVERY_TARGET]);
-        for (node, (until_ms, keys)) in found.by_owner {
+    /// Replaces a gate with one fence for each recent owner and one for all the `others` WALs.
+    fn replace_gate(
+        &mut self,
+        gate: u64,
+        point: FencePoint,
+        unannounced: UnannouncedTargets,
+        others: CandidateWals,
+    ) {
+        self.own_wal_mut().all_target_gate_count -=
+            u32::from(unannounced.moved_keys == [EVERY_TARGET]);
+        for (node, (until_ms, keys)) in unannounced.by_owner {
             let ago_ms = self.now.unix_ms.abs_diff(until_ms);
-            let owner = [(Source::own_log_of(&node), ago_ms)].into();
-            let mut waits =
-                self.waits_at(&OWN, &place, &owner, &self.by_shard(&keys), Basis::Known);
-            // It would leave out what it holds back of the targets, which matters in an outage.
-            if !others.is_empty() && ago_ms < LATELY_MS && self.arrivals.is_staying(&node) {
-                let until_ms = self.now.monotonic_ms + STARVED_MS;
+            let owner = [(WalLocation::own_wal_of(&node), ago_ms)].into();
+            let mut waits = self.new_waits_at(
+                &OWN_WAL,
+                &point,
+                &owner,
+                &self.group_by_shard(&keys),
+                WaitBasis::Known,
+            );
+            // An owner that does not know yet that the targets have moved would not report the
+            // samples that it holds back for them. That matters in an outage, so it is not trusted
+            // for a while.
+            if !others.is_empty()
+                && ago_ms < OWNER_UNAWARE_MS
+                && self.arrivals.is_in_final_view(&node)
+            {
+                let until_ms = self.now.monotonic_ms + STARVED_OWNER_LAG_MS;
                 waits
                     .iter_mut()
-                    .for_each(|wait| wait.unaware_until_ms = until_ms);
+                    .for_each(|wait| wait.distrust_until_ms = until_ms);
             }
-            self.close_for_all(&OWN, waits, AfterSave::Nothing);
+            self.close_fence_with_waits(&OWN_WAL, waits, AfterSave::Nothing);
         }
-        self.close_at(
-            &OWN,
-            &place,
+        self.close_fence_at(
+            &OWN_WAL,
+            &point,
             &others,
-            &self.by_shard(&found.moved),
-            Basis::Guess,
+            &self.group_by_shard(&unannounced.moved_keys),
+            WaitBasis::Guess,
         );
         self.effects
-            .push(Effect::Release(OWN, gate, Opening::Whole));
+            .push(Effect::OpenFence(OWN_WAL, gate, FenceOpening::Full));
     }
 
-    /// Makes the targets that wait for the crashed `node` wait for all logs that it may have been
-    /// waiting for in turn.
-    pub(super) fn wait_past(&mut self, node: &str) {
-        let is_link = |one: &&Wait| {
-            one.source.node == node
-                && !one.holder.has_crashed()
-                && !one.is_guess()
-                && !one.is_for_all()
+    /// Makes the targets that wait for the crashed `node` wait also for all WALs that it may have
+    /// been waiting for in turn.
+    pub(super) fn inherit_waits_of(&mut self, node: &str) {
+        let is_link = |wait: &&FenceWait| {
+            wait.awaited_wal.node == node
+                && !wait.holder_state.has_crashed()
+                && !wait.is_guess()
+                && !wait.is_for_all_targets()
         };
-        let links = self.logs.iter().flat_map(|(id, log)| {
-            let own = log.waits.iter().filter(is_link);
-            own.filter_map(|it| Some((id.clone(), (it.id, it.from.clone()?), it.targets.clone())))
+        let links = self.wals.iter().flat_map(|(id, wal)| {
+            let own = wal.waits.iter().filter(is_link);
+            own.filter_map(|wait| {
+                Some((
+                    id.clone(),
+                    (wait.id, wait.positions.clone()?),
+                    wait.targets.clone(),
+                ))
+            })
         });
         let links = BTreeSet::from_iter(links);
         match links.last() {
             None => self.treat_as_crashed(node),
-            Some((None, ..)) => self.list_backlogs(LogsFor::Crash(node.to_owned(), links)),
-            // An adopted log is itself a sign of backlogs.
-            Some(_) => self.list_all_logs(LogsFor::Crash(node.to_owned(), links)),
+            Some((None, ..)) => {
+                self.list_wals_if_backlogs(WalListPurpose::Crash(node.to_owned(), links))
+            }
+            // An adopted WAL is itself a sign of backlogs.
+            Some(_) => self.list_all_wals(WalListPurpose::Crash(node.to_owned(), links)),
         }
     }
 
-    /// Records that the cluster has taken this node for dead. The targets that it took over behind
-    /// a partition must also wait for the logs that have begun or moved on the other side.
-    pub(super) fn reunited(&mut self, now: Now) {
+    /// Records that the cluster has declared this node dead, which it learns when a partition
+    /// heals. The targets that it took over during the partition must also wait for the WALs that
+    /// were created or moved on the other side.
+    pub(super) fn on_declared_dead(&mut self, now: Now) {
         self.now = now;
-        self.doubt_notices();
-        // A silent holder may have given its log away, which only peers can tell.
-        let all = self.logs.values_mut().flat_map(|log| log.waits.iter_mut());
-        all.for_each(|one| one.allow_for_start(now));
-        self.catch_up_ms = self.catch_up_ms.map(|_| 0);
-        self.retry_silent(|_| true);
-        let guesses = self.logs[&OWN].waits.iter().filter(|one| one.is_guess());
-        let guesses =
-            guesses.filter_map(|it| Some(((it.id, it.from.clone()?), it.targets.clone())));
-        let then = LogsFor::Reunion(guesses.collect());
-        self.inherit_notices(AfterInherit::List(then));
+        self.invalidate_notice_sync();
+        // A silent holder may have given its WAL away, which only peers can tell.
+        let all = self.wals.values_mut().flat_map(|wal| wal.waits.iter_mut());
+        all.for_each(|wait| wait.extend_for_startup(now));
+        self.notice_poll_ms = self.notice_poll_ms.map(|_| 0);
+        self.retry_silent_holders(|_| true);
+        let guesses = self.wals[&OWN_WAL]
+            .waits
+            .iter()
+            .filter(|wait| wait.is_guess());
+        let guesses = guesses
+            .filter_map(|wait| Some(((wait.id, wait.positions.clone()?), wait.targets.clone())));
+        let then = WalListPurpose::PartitionHealed(guesses.collect());
+        self.sync_notices_then(AfterNoticeSync::ListWals(then));
     }
 
-    /// Closes a fence at `place` that waits for these `logs`.
-    pub(super) fn close_at(
+    /// Closes a fence at the given point that waits for all `wals`.
+    pub(super) fn close_fence_at(
         &mut self,
-        id: &LogId,
-        place: &Place,
-        logs: &Logs,
-        targets: &Targets,
-        basis: Basis,
+        id: &WalId,
+        point: &FencePoint,
+        wals: &CandidateWals,
+        targets: &TargetsByShard,
+        basis: WaitBasis,
     ) {
-        let waits = self.waits_at(id, place, logs, targets, basis);
-        self.close_for_all(id, waits, AfterSave::Nothing);
+        let waits = self.new_waits_at(id, point, wals, targets, basis);
+        self.close_fence_with_waits(id, waits, AfterSave::Nothing);
     }
 
-    /// The waits of such a fence. Those that exist already are left out, since each crash during an
-    /// outage would otherwise multiply them.
-    fn waits_at(
+    /// Creates the waits for `close_fence_at`. Waits that exist already are left out, since each
+    /// crash during an outage would otherwise multiply them.
+    fn new_waits_at(
         &mut self,
-        id: &LogId,
-        place: &Place,
-        logs: &Logs,
-        targets: &Targets,
-        basis: Basis,
-    ) -> Vec<Wait> {
-        let is_same = |wait: &Wait| {
-            (wait.id, wait.from.as_ref(), &wait.targets) == (place.0, Some(&place.1), targets)
-                && (basis == Basis::Guess || !wait.is_guess())
+        id: &WalId,
+        point: &FencePoint,
+        wals: &CandidateWals,
+        targets: &TargetsByShard,
+        basis: WaitBasis,
+    ) -> Vec<FenceWait> {
+        let is_same = |wait: &FenceWait| {
+            (wait.id, wait.positions.as_ref(), &wait.targets) == (point.0, Some(&point.1), targets)
+                && (basis == WaitBasis::Guess || !wait.is_guess())
         };
-        let since_ms = time_of(place.0).map_or(self.now.unix_ms, |at_ms| at_ms as i64);
+        let since_ms = fence_time_ms(point.0).map_or(self.now.unix_ms, |at_ms| at_ms as i64);
         let moved = self.notices().filter_map(|(at_ms, notice)| match notice {
-            Notice::Moved { from, .. } if *at_ms > since_ms => Some(from.clone()),
+            StopNotice::Moved { from, .. } if *at_ms > since_ms => Some(from.clone()),
             _ => None,
         });
-        let (moved, mut waits) = (BTreeSet::from_iter(moved), Vec::new());
-        for (source, ago_ms) in logs {
+        let moved = BTreeSet::from_iter(moved);
+        let mut waits = Vec::new();
+        for (source, ago_ms) in wals {
             if self
-                .logs
+                .wals
                 .get(id)
-                .is_none_or(|log| log.waits.of(source).iter().any(is_same))
+                .is_none_or(|wal| wal.waits.for_wal(source).iter().any(is_same))
             {
                 continue;
             }
-            let mut wait = self.new_wait(source.clone(), place.0, targets.clone());
-            wait.from = Some(place.1.clone());
+            let mut wait = self.new_wait(source.clone(), point.0, targets.clone());
+            wait.positions = Some(point.1.clone());
             wait.basis = basis;
-            // The log may have moved since the time of the place, without this node hearing of it.
+            // The WAL may have moved since the fence's time without this node knowing. Dating the
+            // wait back makes that notice apply to it once it arrives.
             if !moved.contains(source) {
-                wait.source_since_ms = wait.source_since_ms.min(since_ms);
+                wait.awaited_since_ms = wait.awaited_since_ms.min(since_ms);
             }
-            wait.set_unheard_for(*ago_ms, self.now);
+            wait.assume_crashed_ago(*ago_ms, self.now);
             waits.push(wait);
         }
         waits
     }
 
-    /// Lists all logs if there are signs of backlogs, and otherwise none.
-    fn list_backlogs(&mut self, then: LogsFor) {
-        let question = ShardQuestion::Behind(self.now.unix_ms - USUAL_LAG_MS);
-        self.ask_shards(&OWN, question, Pending::Backlogs(self.now, then));
+    /// Lists all WALs if there are signs of backlogs, and otherwise none.
+    fn list_wals_if_backlogs(&mut self, then: WalListPurpose) {
+        let request = ShardRequest::QueueStates(self.now.unix_ms - NORMAL_LAG_MS_MAX);
+        self.ask_shards(&OWN_WAL, request, Pending::BacklogCheck(self.now, then));
     }
 
-    pub(super) fn on_backlog_states(&mut self, now: Now, then: LogsFor, reply: Reply) {
-        let since_ms = now.unix_ms - RECENT_MS;
-        let is_troubled = self.troubled_ms > Some(since_ms)
+    pub(super) fn on_backlog_states(&mut self, now: Now, then: WalListPurpose, reply: Reply) {
+        let since_ms = now.unix_ms - RECENT_WINDOW_MS;
+        let has_backlog_signs = self.started_in_outage_ms > Some(since_ms)
             || self.minority.has_seen_backlogs(now.monotonic_ms)
-            || self.logs[&OWN].awaits_backlog(now)
-            || matches!(reply, Reply::ShardStates(it) if receivers::has_trouble(&it, since_ms));
-        match is_troubled {
-            true => self.list_all_logs(then),
-            false => self.use_logs(then, Logs::new()),
+            || self.wals[&OWN_WAL].awaits_backlog(now)
+            || matches!(reply, Reply::ShardStates(shards)
+                if receivers::has_backlog_signs(&shards, since_ms));
+        match has_backlog_signs {
+            true => self.list_all_wals(then),
+            false => self.continue_with_wals(then, CandidateWals::new()),
         }
     }
 
-    pub(super) fn list_all_logs(&mut self, then: LogsFor) {
-        self.list_members(MembersFor::Logs(then));
+    pub(super) fn list_all_wals(&mut self, then: WalListPurpose) {
+        self.list_members(MemberListPurpose::Wals(then));
     }
 
-    /// The logs of the running and the recent peers, and the known adopted logs.
-    pub(super) fn all_logs(&mut self, members: &[Member]) -> Logs {
-        let mut peers = self.peers(self.now);
-        let running = members.iter().filter(|one| one.is_running);
-        // The last owners answer nothing while they stop, and a new node has not seen them own.
-        if self.first_fences > Some(id_at(self.now.unix_ms - USUAL_LAG_MS)) {
-            let has_told = |node: &str| self.notices().any(|(_, it)| it.node() == node);
-            for one in running.clone().filter(|one| !has_told(&one.name)) {
-                peers.entry(one.name.clone()).or_insert(0);
+    /// The WALs of the running and the recent peers, and the known adopted WALs.
+    pub(super) fn all_wals(&mut self, members: &[Member]) -> CandidateWals {
+        let mut peers = self.recent_peers(self.now);
+        let running = members.iter().filter(|member| member.is_running);
+        // Just after a bootstrap, treat every running peer as a recent owner. The previous owners
+        // do not respond while they stop, and a new node has never seen them own targets.
+        if self.bootstrap_fence_id > Some(fence_id_at(self.now.unix_ms - NORMAL_LAG_MS_MAX)) {
+            let has_told = |node: &str| self.notices().any(|(_, notice)| notice.node() == node);
+            for member in running.clone().filter(|member| !has_told(&member.name)) {
+                peers.entry(member.name.clone()).or_insert(0);
             }
         }
-        let nodes = running.map(|one| &one.name).chain(peers.keys());
-        let mut logs = BTreeSet::from_iter(nodes.map(|node| Source::own_log_of(node)));
+        let nodes = running.map(|member| &member.name).chain(peers.keys());
+        let mut wals = BTreeSet::from_iter(nodes.map(|node| WalLocation::own_wal_of(node)));
         for (_, notice) in self.notices() {
-            if let Notice::Moved { from, to } = notice {
-                logs.retain(|one| one.log.is_none() || one != from);
-                logs.extend(to.log.is_some().then(|| to.clone()));
+            if let StopNotice::Moved { from, to } = notice {
+                wals.retain(|source| source.log.is_none() || source != from);
+                wals.extend(to.log.is_some().then(|| to.clone()));
             }
         }
-        logs.extend(self.all_waits().map(|one| one.source.clone()));
-        logs.remove(&Source::own_log_of(&self.me));
-        let ago_ms = |log: &Source| peers.get(&log.node).copied().unwrap_or(u64::MAX);
-        logs.iter().map(|it| (it.clone(), ago_ms(it))).collect()
+        wals.extend(self.all_waits().map(|wait| wait.awaited_wal.clone()));
+        wals.remove(&WalLocation::own_wal_of(&self.node_name));
+        let ago_ms = |wal: &WalLocation| peers.get(&wal.node).copied().unwrap_or(u64::MAX);
+        wals.iter()
+            .map(|source| (source.clone(), ago_ms(source)))
+            .collect()
     }
 }

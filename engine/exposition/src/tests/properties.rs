@@ -189,7 +189,8 @@ fn body(dialect: Dialect) -> impl Strategy<Value = Body> {
     let lines = proptest::collection::vec((line(dialect), any_blank(dialect)), 0..6);
     let tail = proptest::collection::vec(comment(dialect), 0..2);
     (lines, tail, any::<bool>()).prop_map(move |(lines, tail, newline)| {
-        let (mut text, mut rows) = (String::new(), Vec::new());
+        let mut text = String::new();
+        let mut rows = Vec::new();
         let mut kind = FamilyKind::Unknown;
         for (line, blank) in lines {
             kind = line.kind.unwrap_or(kind);
@@ -256,7 +257,9 @@ fn meaning(labels: &[(String, String)], kind: FamilyKind) -> String {
 /// Parses a body that arrives in two parts, split at `cut`. Returns the prefix and length of each
 /// piece (a sample line with its preceding comments).
 fn cut_at(dialect: Dialect, body: &[u8], cut: usize) -> Vec<(&[u8], usize)> {
-    let (mut at, mut there, mut pieces) = (0, cut, Vec::new());
+    let mut at = 0;
+    let mut there = cut;
+    let mut pieces = Vec::new();
     loop {
         match next_piece(dialect, &body[at..there], there == body.len()).unwrap() {
             Next::NeedMore => {
@@ -278,7 +281,10 @@ fn check_body(dialect: Dialect, body: &Body) -> Result<(), TestCaseError> {
     let (whole, tail) = pieces(dialect, bytes).unwrap();
     let used: usize = whole.iter().map(|piece| piece.len).sum();
     prop_assert_eq!(used + tail.len(), bytes.len());
-    let expected: Vec<_> = whole.iter().map(|one| (one.prefix, one.len)).collect();
+    let expected: Vec<_> = whole
+        .iter()
+        .map(|piece| (piece.prefix, piece.len))
+        .collect();
     for cut in 0..bytes.len() {
         prop_assert_eq!(&cut_at(dialect, bytes, cut), &expected, "cut at {}", cut);
     }

@@ -54,7 +54,9 @@ impl Vector {
     /// bytes.
     #[inline(always)]
     pub(crate) fn digits(mut self, from: usize, to: usize) -> Self {
-        let kept = super::last(from).iter().zip(super::last(to));
+        let kept = super::last_digits_mask(from)
+            .iter()
+            .zip(super::last_digits_mask(to));
         for (byte, (from, to)) in self.0.iter_mut().zip(kept) {
             *byte &= from ^ to;
         }

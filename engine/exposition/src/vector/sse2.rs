@@ -64,7 +64,8 @@ impl Vector {
     /// bytes.
     #[inline(always)]
     pub(crate) fn digits(self, from: usize, to: usize) -> Self {
-        let (from, to) = (Self::new(super::last(from)), Self::new(super::last(to)));
+        let from = Self::new(super::last_digits_mask(from));
+        let to = Self::new(super::last_digits_mask(to));
         // SAFETY: x86-64 has SSE2.
         Self(unsafe { _mm_and_si128(self.0, _mm_xor_si128(from.0, to.0)) })
     }

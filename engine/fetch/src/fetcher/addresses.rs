@@ -1,7 +1,8 @@
-//! Gives a waiting fetch the addresses of its host, and moves it on from one that does not answer.
+//! Delivers resolved addresses to a waiting fetch, and switches to the next address if one does not
+//! respond.
 
 use super::{Fetcher, steps};
-use crate::admission::Permit;
+use crate::admission::HandshakePermit;
 use crate::driver::Driver;
 use crate::error::FetchError;
 use crate::exchange::Stage;
@@ -11,13 +12,13 @@ use std::sync::Arc;
 
 /// An `Option<SocketAddr>` in half the space, because each target has one.
 #[derive(Debug)]
-pub(super) enum Peer {
+pub(super) enum CompactAddress {
     None,
     V4(SocketAddrV4),
     V6(Box<SocketAddrV6>),
 }
 
-impl Peer {
+impl CompactAddress {
     pub(super) fn get(&self) -> Option<SocketAddr> {
         match self {
             Self::None => None,
@@ -27,7 +28,7 @@ impl Peer {
     }
 }
 
-impl From<SocketAddr> for Peer {
+impl From<SocketAddr> for CompactAddress {
     fn from(address: SocketAddr) -> Self {
         match address {
             SocketAddr::V4(address) => Self::V4(address),
@@ -71,13 +72,16 @@ impl<D: Driver> Fetcher<D> {
         let Some(entry) = self.entries.get_mut(id as usize) else {
             return;
         };
-        let Some(mut exchange) = entry.exchange.take_if(|one| one.stage == Stage::Resolving) else {
+        let Some(mut exchange) = entry
+            .exchange
+            .take_if(|exchange| exchange.stage == Stage::Resolving)
+        else {
             return;
         };
         let reason = match result {
             Ok(addresses) if !addresses.is_empty() => {
                 let peer = entry.address.get();
-                let last_used = addresses.iter().position(|one| Some(*one) == peer);
+                let last_used = addresses.iter().position(|address| Some(*address) == peer);
                 steps::set_addresses(&mut exchange, addresses);
                 exchange.first_address = last_used.unwrap_or(0);
                 return self.run(id, exchange, now, sink);
@@ -97,18 +101,19 @@ impl<D: Driver> Fetcher<D> {
         let Some(entry) = self.entries.get_mut(id as usize) else {
             return false;
         };
-        // A fetch that is queued, or has asked for a handshake, has heard from its address.
-        let is_queued = entry.queued;
+        // If the fetch is queued or has requested a handshake, its address has already responded.
+        let is_queued = entry.is_queued;
         let Some(mut exchange) = entry.exchange.take_if(|exchange| {
-            let is_pending = exchange.stage == Stage::Connecting && exchange.permit == Permit::None;
-            is_pending && !is_queued && exchange.tried + 1 < exchange.addresses.len()
+            let is_pending =
+                exchange.stage == Stage::Connecting && exchange.permit == HandshakePermit::None;
+            is_pending && !is_queued && exchange.addresses_tried + 1 < exchange.addresses.len()
         }) else {
             return false;
         };
         self.close(id);
-        let next = exchange.first_address + exchange.tried + 1;
+        let next = exchange.first_address + exchange.addresses_tried + 1;
         exchange.first_address = next % exchange.addresses.len();
-        exchange.tried = 0;
+        exchange.addresses_tried = 0;
         self.run(id, exchange, now, sink);
         true
     }

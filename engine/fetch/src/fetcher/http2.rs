@@ -25,27 +25,29 @@ impl<D: Driver> Fetcher<D> {
     ) -> bool {
         let channel = self.entries[id as usize].channel.as_mut();
         exchange.request.allows_http2() == Some(true)
-            && !exchange.reused
+            && !exchange.is_reused
             && refuses_http1(error, !keep_alive)
-            && channel.is_some_and(|channel| channel.offer.begin(exchange.started.monotonic_ns))
+            && channel
+                .is_some_and(|channel| channel.http2_offer.begin(exchange.started.monotonic_ns))
     }
 
     /// Forgets a target's refusals of HTTP/1.1 if a fetch has succeeded without the offer.
     pub(super) fn note_success(&mut self, id: u32, exchange: &Exchange) {
         if let Some(channel) = &mut self.entries[id as usize].channel
             && !channel.is_http2()
-            && !channel.offer.holds(exchange.started.monotonic_ns)
+            && !channel.http2_offer.is_active(exchange.started.monotonic_ns)
         {
-            channel.offer.reset();
+            channel.http2_offer.reset();
         }
     }
 
-    /// Makes the next fetch begin with HTTP/1.1. Returns whether the connection suits that.
+    /// Makes the next fetch begin with HTTP/1.1. Returns whether the current connection can be used
+    /// for that.
     pub(super) fn drop_offer(&mut self, id: u32) -> bool {
         let Some(channel) = &mut self.entries[id as usize].channel else {
             return true;
         };
-        channel.offer.reset();
+        channel.http2_offer.reset();
         !channel.is_http2()
     }
 
@@ -53,7 +55,7 @@ impl<D: Driver> Fetcher<D> {
     pub(super) fn start_again(&mut self, id: u32, mut exchange: Box<Exchange>) {
         self.close(id);
         self.release_slot(&mut exchange);
-        self.admission.release(id, &mut exchange.permit);
+        self.handshake_limiter.release(id, &mut exchange.permit);
         exchange.expect_response(&mut self.pool);
         exchange.stage = Stage::Connecting;
         self.entries[id as usize].exchange = Some(exchange);
@@ -61,7 +63,7 @@ impl<D: Driver> Fetcher<D> {
     }
 }
 
-/// Sends what HTTP/2 has to say while a response arrives, as far as the socket takes it.
+/// Sends pending HTTP/2 control frames while a response arrives, as far as the socket accepts them.
 pub(super) fn send_replies<D: Driver>(
     driver: &mut D,
     connection: &mut D::Connection,

@@ -1,7 +1,7 @@
 //! Runs the steps of a fetch without blocking: connect, send, receive and follow a redirect.
 
 use super::http2::send_replies;
-use super::{Fetcher, Turn};
+use super::{Fetcher, TurnOutcome};
 use crate::channel::Channel;
 use crate::driver::{Driver, OpenError};
 use crate::error::FetchError;
@@ -20,10 +20,10 @@ impl<D: Driver> Fetcher<D> {
         id: u32,
         exchange: &mut Exchange,
         sink: &mut S,
-    ) -> Result<Turn, FetchError> {
+    ) -> Result<TurnOutcome, FetchError> {
         loop {
             match exchange.stage {
-                Stage::Resolving => return Ok(Turn::Wait),
+                Stage::Resolving => return Ok(TurnOutcome::Wait),
                 Stage::Connecting if self.entries[id as usize].connection.is_none() => {
                     if exchange.are_addresses_expired {
                         exchange.stage = Stage::Resolving;
@@ -31,7 +31,7 @@ impl<D: Driver> Fetcher<D> {
                     } else {
                         self.connect(id, exchange)?;
                     }
-                    return Ok(Turn::Wait);
+                    return Ok(TurnOutcome::Wait);
                 }
                 Stage::Receiving => return self.receive(id, exchange, sink),
                 _ if exchange.request.route().is_some() => {
@@ -41,7 +41,7 @@ impl<D: Driver> Fetcher<D> {
                 }
                 _ => {
                     if !self.send(id, exchange)? {
-                        return Ok(Turn::Wait);
+                        return Ok(TurnOutcome::Wait);
                     }
                 }
             }
@@ -54,7 +54,7 @@ impl<D: Driver> Fetcher<D> {
             if !exchange.request.allows(address.ip()) {
                 let error = FetchError::Network { address };
                 exchange.connect_error.get_or_insert(error);
-                exchange.tried += 1;
+                exchange.addresses_tried += 1;
                 continue;
             }
             let entry = &mut self.entries[id as usize];
@@ -87,7 +87,7 @@ impl<D: Driver> Fetcher<D> {
                 Err(OpenError::Connect(errno)) => FetchError::Connect { address, errno },
             };
             exchange.connect_error.get_or_insert(error);
-            exchange.tried += 1;
+            exchange.addresses_tried += 1;
         }
         let error = exchange.connect_error.take();
         Err(error.expect("BUG: there was no address to connect to"))
@@ -136,10 +136,10 @@ impl<D: Driver> Fetcher<D> {
         let errno = errno(error);
         let error = FetchError::Connect { address, errno };
         exchange.connect_error.get_or_insert(error);
-        exchange.tried += 1;
+        exchange.addresses_tried += 1;
         exchange.peer_closed = false;
-        exchange.is_sealed = false;
-        self.admission.release(id, &mut exchange.permit);
+        exchange.is_request_queued = false;
+        self.handshake_limiter.release(id, &mut exchange.permit);
         self.close(id);
         Ok(())
     }
@@ -168,23 +168,23 @@ impl<D: Driver> Fetcher<D> {
         id: u32,
         exchange: &mut Exchange,
         sink: &mut S,
-    ) -> Result<Turn, FetchError> {
-        if !exchange.has_slot {
+    ) -> Result<TurnOutcome, FetchError> {
+        if !exchange.has_response_slot {
             if self.slots_used >= self.limits.responses_max {
                 if !exchange.queued_for_slot {
                     exchange.queued_for_slot = true;
-                    self.parked.push_back(id);
+                    self.waiting_for_slot.push_back(id);
                 }
-                return Ok(Turn::Wait);
+                return Ok(TurnOutcome::Wait);
             }
-            exchange.has_slot = true;
+            exchange.has_response_slot = true;
             exchange.queued_for_slot = false;
             self.slots_used += 1;
         }
         loop {
             let entry = &mut self.entries[id as usize];
             let Some(connection) = &mut entry.connection else {
-                return Ok(Turn::Wait);
+                return Ok(TurnOutcome::Wait);
             };
             let mut channel = entry
                 .channel
@@ -194,7 +194,7 @@ impl<D: Driver> Fetcher<D> {
                 send_replies(&mut self.driver, connection, channel)?;
             }
             let mut input = Input {
-                lent: &mut [],
+                borrowed: &mut [],
                 range: 0..exchange.pending.len(),
                 owned: std::mem::take(&mut exchange.pending),
             };
@@ -208,7 +208,8 @@ impl<D: Driver> Fetcher<D> {
                             return Err(connection_error(entry.address.get(), &error, exchange));
                         }
                     };
-                    (input.lent, input.range) = (received.buffer, received.start..received.end);
+                    input.borrowed = received.buffer;
+                    input.range = received.start..received.end;
                     if !input.range.is_empty() {
                         exchange.note_received(input.range.len(), received.arrival_unix_ns);
                     }
@@ -217,51 +218,53 @@ impl<D: Driver> Fetcher<D> {
                 if input.range.is_empty() {
                     channel.as_deref().map_or(Ok(()), Channel::check_end)?;
                     return Ok(match exchange.closed(id, &mut self.pool, sink)? {
-                        Flow::Ended { keep_alive } => Turn::Ended { keep_alive },
-                        _ => Turn::Again,
+                        Flow::Ended { keep_alive } => TurnOutcome::Ended { keep_alive },
+                        _ => TurnOutcome::Again,
                     });
                 }
                 if let Some(channel) = &mut channel {
-                    channel.open(&mut input, exchange.started.monotonic_ns, &mut self.pool)?;
+                    channel.decrypt(&mut input, exchange.started.monotonic_ns, &mut self.pool)?;
                     // Replies of HTTP/2 are sent by the next round of this loop.
                     drained &= !channel.is_closed() && channel.output.is_empty();
                 }
             }
-            let (pool, head, range) = (&mut self.pool, &mut self.head, input.range.clone());
+            let pool = &mut self.pool;
+            let head = &mut self.head;
+            let range = input.range.clone();
             match exchange.receive(id, input.buffer(), range.clone(), pool, head, sink)? {
                 Flow::Ended { keep_alive } => {
-                    self.pool.give_buffer(input.owned);
+                    self.pool.return_buffer(input.owned);
                     let keep_alive = keep_alive
                         && channel.is_none_or(|channel| {
                             send_replies(&mut self.driver, connection, channel).is_ok()
                                 && channel.is_reusable()
                         });
-                    return Ok(Turn::Ended { keep_alive });
+                    return Ok(TurnOutcome::Ended { keep_alive });
                 }
                 Flow::Finishing => {
-                    self.pool.give_buffer(input.owned);
-                    return Ok(Turn::Again);
+                    self.pool.return_buffer(input.owned);
+                    return Ok(TurnOutcome::Again);
                 }
                 Flow::Paused(from) if input.owned.is_empty() => {
                     exchange.pending = self.pool.take_buffer();
                     exchange
                         .pending
-                        .extend_from_slice(&input.lent[from..range.end]);
-                    return Ok(Turn::Again);
+                        .extend_from_slice(&input.borrowed[from..range.end]);
+                    return Ok(TurnOutcome::Again);
                 }
                 Flow::Paused(from) => {
                     exchange.pending = input.owned;
                     exchange.pending.truncate(range.end);
                     exchange.pending.drain(..from);
-                    return Ok(Turn::Again);
+                    return Ok(TurnOutcome::Again);
                 }
-                Flow::NeedMore => self.pool.give_buffer(input.owned),
+                Flow::NeedMore => self.pool.return_buffer(input.owned),
             }
             if drained {
                 break;
             }
             if self.pool.budget == 0 {
-                return Ok(Turn::Again);
+                return Ok(TurnOutcome::Again);
             }
         }
         let channel = self.entries[id as usize].channel.as_deref();
@@ -270,7 +273,7 @@ impl<D: Driver> Fetcher<D> {
             // responses.
             self.release_slot(exchange);
         }
-        Ok(Turn::Wait)
+        Ok(TurnOutcome::Wait)
     }
 
     /// Prepares `exchange` for the request to which a redirect leads.
@@ -287,16 +290,16 @@ impl<D: Driver> Fetcher<D> {
         let is_same_route = exchange.request.route() == hop.request.route();
         exchange.request = hop.request;
         exchange.requests += 1;
-        exchange.retried = false;
-        exchange.reused = keep_alive && hop.authority == Authority::Same && is_same_route;
-        if exchange.reused {
+        exchange.was_retried = false;
+        exchange.is_reused = keep_alive && hop.authority == Authority::Same && is_same_route;
+        if exchange.is_reused {
             exchange.stage = Stage::Sending(0);
             return;
         }
         self.close(id);
         exchange.stage = Stage::Connecting;
         match hop.authority {
-            Authority::Same => exchange.tried = 0,
+            Authority::Same => exchange.addresses_tried = 0,
             Authority::Address(address) => set_addresses(exchange, Arc::new([address])),
             Authority::Name(name, port) => {
                 exchange.stage = Stage::Resolving;
@@ -310,7 +313,7 @@ impl<D: Driver> Fetcher<D> {
     pub(super) fn close_an_idle_connection(&mut self) -> bool {
         while let Some(id) = self.idle.pop() {
             let entry = &mut self.entries[id as usize];
-            entry.in_idle = false;
+            entry.is_listed_idle = false;
             if entry.exchange.is_none() && entry.connection.is_some() {
                 self.close(id);
                 return true;
@@ -324,7 +327,7 @@ pub(super) fn set_addresses(exchange: &mut Exchange, addresses: Arc<[SocketAddr]
     exchange.addresses = addresses;
     exchange.are_addresses_expired = false;
     exchange.first_address = 0;
-    exchange.tried = 0;
+    exchange.addresses_tried = 0;
     exchange.connect_error = None;
     exchange.stage = Stage::Connecting;
 }

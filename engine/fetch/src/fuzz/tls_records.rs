@@ -37,7 +37,8 @@ pub fn tls_records(data: &[u8]) {
     }
     assert!(client.tls.is_established());
 
-    let (mut steps, mut sent) = (steps_of(steps).peekable(), Vec::new());
+    let mut steps = steps_of(steps).peekable();
+    let mut sent = Vec::new();
     while let Some((kind, bytes)) = steps.next_if(|(kind, _)| *kind < 4) {
         let data = match kind {
             0 => bytes.to_vec(),
@@ -151,7 +152,7 @@ impl Client {
         let mut reply = Vec::new();
         for part in records.chunks(self.read_bytes) {
             let mut input = Input {
-                lent: &mut part.to_vec(),
+                borrowed: &mut part.to_vec(),
                 owned: Vec::new(),
                 range: 0..part.len(),
             };

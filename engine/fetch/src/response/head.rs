@@ -94,7 +94,8 @@ pub(super) fn read(bytes: &[u8], head: &mut Head) -> Result<(), ResponseError> {
     let mut transfer_encodings = 0;
     let mut has_encoding = false;
     for field in response.headers.iter() {
-        let (name, value) = (field.name, field.value.trim_ascii());
+        let name = field.name;
+        let value = field.value.trim_ascii();
         if name.eq_ignore_ascii_case("content-length") {
             length = Some(content_length(length, value)?);
         } else if name.eq_ignore_ascii_case("transfer-encoding") {
@@ -134,8 +135,9 @@ pub(super) fn read(bytes: &[u8], head: &mut Head) -> Result<(), ResponseError> {
     // Both `Content-Length` and chunked encoding, or chunked encoding in HTTP/1.0, may be an
     // attempt at response smuggling (RFC 9112 6.1, 6.3). Read the body but do not reuse the
     // connection.
-    let doubtful = chunked && (length.is_some() || minor == 0);
-    head.keep_alive = connection.keeps(minor) && !doubtful && head.framing != Framing::Close;
+    let is_ambiguous = chunked && (length.is_some() || minor == 0);
+    head.keep_alive =
+        connection.keeps_alive(minor) && !is_ambiguous && head.framing != Framing::Close;
     Ok(())
 }
 
@@ -157,7 +159,7 @@ impl Connection {
 
     /// Whether the connection stays open: by default in HTTP/1.1, and on request in HTTP/1.0 (RFC
     /// 9112 9.3).
-    fn keeps(&self, minor: u8) -> bool {
+    fn keeps_alive(&self, minor: u8) -> bool {
         !self.close && (minor > 0 || self.keep_alive)
     }
 }

@@ -96,7 +96,7 @@ impl Buffers {
     }
 
     /// Counts a buffer that the kernel has filled.
-    pub(super) fn taken(&mut self) {
+    pub(super) fn mark_filled(&mut self) {
         self.free -= 1;
     }
 

@@ -1,7 +1,7 @@
 //! Turns io_uring completions into connection state and events for the fetcher.
 
 use super::Uring;
-use super::slot::{Armed, Connecting, chunk_of};
+use super::slot::{Connecting, PendingRead, chunk_of};
 use crate::driver::{EVENTS_MAX, Event};
 use io_uring::cqueue;
 
@@ -53,7 +53,7 @@ impl Uring {
                 self.waker_armed = cqueue::more(entry.flags());
                 continue;
             }
-            let event = self.answered(index, operation, &entry);
+            let event = self.apply_completion(index, operation, &entry);
             let slot = &self.slots[index as usize];
             if !slot.is_closed {
                 events.extend(event);
@@ -64,7 +64,7 @@ impl Uring {
     }
 
     /// Applies one completion to its connection's state and returns the resulting event.
-    fn answered(
+    fn apply_completion(
         &mut self,
         index: u32,
         operation: Operation,
@@ -109,15 +109,15 @@ impl Uring {
                 event(true, false)
             }
             Operation::Poll => {
-                slot.armed = Armed::No;
+                slot.armed = PendingRead::No;
                 event(false, true)
             }
             Operation::Receive => {
                 if !more {
-                    slot.armed = Armed::No;
+                    slot.armed = PendingRead::No;
                 }
                 if let Some(buffer) = cqueue::buffer_select(entry.flags()) {
-                    self.buffers.taken();
+                    self.buffers.mark_filled();
                     let filled = usize::try_from(result).unwrap_or(0);
                     let content = &self.buffers.slice(buffer)[..];
                     let chunk = chunk_of(&content[..filled.min(content.len())]);
@@ -129,14 +129,14 @@ impl Uring {
                         Some(_) => self.buffers.give_back(buffer),
                         // The kernel takes a buffer even to report EOF, so return it.
                         None => {
-                            slot.ended |= result >= 0;
+                            slot.has_eof |= result >= 0;
                             self.buffers.give_back(buffer);
                         }
                     }
                     return event(true, true);
                 }
                 match -result {
-                    0 => slot.ended = true,
+                    0 => slot.has_eof = true,
                     // Report the connection as readable. The fetcher then reads it with recvmsg(2),
                     // and that read also queues a new receive or poll operation.
                     libc::ENOBUFS | libc::ECANCELED | libc::EINTR | libc::EAGAIN => {

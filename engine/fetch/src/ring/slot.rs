@@ -20,7 +20,7 @@ pub(super) struct Chunk {
 
 /// The operation that waits for data on a connection.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Armed {
+pub(super) enum PendingRead {
     No,
     Receive,
     Poll,
@@ -50,7 +50,7 @@ pub(super) struct Slot {
     pub(super) sending: Vec<u8>,
     /// Whether a send returned `WouldBlock` and needs an event.
     pub(super) wants_to_send: bool,
-    pub(super) armed: Armed,
+    pub(super) armed: PendingRead,
     /// The number of this connection's io_uring operations whose final completion has not arrived.
     pub(super) operations: u32,
     /// The value of the driver's counter of io_uring submissions when this connection's latest
@@ -59,7 +59,7 @@ pub(super) struct Slot {
     /// The `errno` with which the connection failed, if it did.
     pub(super) error: Option<i32>,
     /// The peer has closed its side.
-    pub(super) ended: bool,
+    pub(super) has_eof: bool,
     /// The ids of the first and last buffer in this connection's queue of filled receive buffers.
     first: u16,
     last: u16,
@@ -76,11 +76,11 @@ impl Slot {
             connecting: Connecting::Yes,
             sending: Vec::new(),
             wants_to_send: false,
-            armed: Armed::No,
+            armed: PendingRead::No,
             operations: 0,
             queued_at: 0,
             error: None,
-            ended: false,
+            has_eof: false,
             first: NONE,
             last: NONE,
         }
@@ -99,7 +99,7 @@ impl Slot {
 
     /// Whether no data, EOF or error is pending.
     pub(super) fn is_quiet(&self) -> bool {
-        self.first == NONE && !self.ended && self.error.is_none()
+        self.first == NONE && !self.has_eof && self.error.is_none()
     }
 
     /// Queues a filled buffer.

@@ -6,15 +6,15 @@ use crate::inflate::{Gunzip, GzipError};
 use crate::tests::{exposition, gzip, parts};
 use proptest::prelude::*;
 
-/// Inflates `data`, split into parts by `cuts`, into an output buffer of `room` bytes.
+/// Inflates `data`, split into parts by `cuts`, into an output buffer of `capacity` bytes.
 fn inflate(
     gunzip: &mut Gunzip,
     data: &[u8],
     cuts: &[usize],
-    room: usize,
+    capacity: usize,
 ) -> Result<Vec<u8>, GzipError> {
     let mut content = Vec::new();
-    let mut window = vec![0; room];
+    let mut window = vec![0; capacity];
     gunzip.reset();
     for part in parts(data, cuts) {
         let mut read = 0;
@@ -22,7 +22,7 @@ fn inflate(
             let progress = gunzip.inflate(&part[read..], &mut window)?;
             read += progress.read;
             content.extend_from_slice(&window[..progress.written]);
-            if read == part.len() && progress.written < room {
+            if read == part.len() && progress.written < capacity {
                 break;
             }
         }
@@ -82,7 +82,8 @@ fn every_header_form() {
 
 #[test]
 fn several_members_and_what_is_not_one() {
-    let (a, b) = (exposition(300), exposition(1000));
+    let a = exposition(300);
+    let b = exposition(1000);
     let both = [gzip(&a), gzip(&[]), member(31, &b)].concat();
     let mut gunzip = Gunzip::default();
     let content = inflate(&mut gunzip, &both, &[7, 100], 50).unwrap();
@@ -136,7 +137,7 @@ proptest! {
         words in prop::collection::vec((any::<u8>(), 1_usize..400), 0..60),
         level in 0_u32..10,
         cuts in prop::collection::vec(1_usize..500, 1..5),
-        room in 1_usize..3000,
+        capacity in 1_usize..3000,
     ) {
         use std::io::Write;
         let runs = words.iter().map(|(b, n)| std::iter::repeat_n(*b, *n));
@@ -147,6 +148,6 @@ proptest! {
         let data = encoder.finish().unwrap();
         let whole = gunzip_whole(&data);
         prop_assert_eq!(whole.as_ref(), Some(&content));
-        prop_assert_eq!(inflate(&mut Gunzip::default(), &data, &cuts, room), Ok(content));
+        prop_assert_eq!(inflate(&mut Gunzip::default(), &data, &cuts, capacity), Ok(content));
     }
 }

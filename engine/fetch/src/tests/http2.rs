@@ -37,8 +37,11 @@ fn frame(kind: u8, flags: u8, stream: u8, payload: &[u8]) -> Vec<u8> {
 
 /// Sends a request and receives `frames`. Returns the translated response and the replies.
 fn exchange(frames: &[Vec<u8>], cuts: &[usize]) -> Result<(String, Vec<u8>), FetchError> {
-    let (mut http2, mut pool) = (Http2::new()?, BodyPool::new(FetcherLimits::default()));
-    let (mut sent, mut response, mut replies) = (Vec::new(), Vec::new(), Vec::new());
+    let mut http2 = Http2::new()?;
+    let mut pool = BodyPool::new(FetcherLimits::default());
+    let mut sent = Vec::new();
+    let mut response = Vec::new();
+    let mut replies = Vec::new();
     request("h", "/metrics?a=b").write(&mut sent);
     assert!(http2.send(&sent)?.starts_with(b"PRI * HTTP/2.0"));
     for part in parts(
@@ -46,7 +49,7 @@ fn exchange(frames: &[Vec<u8>], cuts: &[usize]) -> Result<(String, Vec<u8>), Fet
         cuts,
     ) {
         let mut input = Input {
-            lent: &mut part.to_vec(),
+            borrowed: &mut part.to_vec(),
             owned: Vec::new(),
             range: 0..part.len(),
         };
@@ -95,7 +98,7 @@ fn a_response_that_is_cut_off_or_malformed_fails_without_being_quoted() {
         (vec![head(b""), data(0), reset(0)], "closed", "broke off"),
         (vec![head(b""), data(0), reset(2)], "closed", "internal"),
         (vec![leave], "closed", "broke off"),
-        (vec![reset(7)], "closed", "before it answered"),
+        (vec![reset(7)], "closed", "before it responded"),
         (
             vec![head(length_5), data(END_STREAM)],
             "malformed_response",

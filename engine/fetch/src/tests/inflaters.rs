@@ -1,7 +1,7 @@
 //! Tests that inflating whole and inflating in pieces agree, also for damaged and oversized bodies.
 
 use super::scripted::{Act, Client, in_parts};
-use super::{Form, GZIP, exposition, framed, gzip};
+use super::{BodyFraming, GZIP, exposition, framed, gzip};
 use crate::*;
 use proptest::prelude::*;
 
@@ -52,13 +52,13 @@ proptest! {
         body_bytes in prop_oneof![Just(0_usize), 1_usize..500, 1_usize..60_000],
         damage in damage(),
         form in prop_oneof![
-            Just(Form::Length),
-            prop::collection::vec(1_usize..3000, 1..5).prop_map(Form::Chunks),
-            Just(Form::Close),
+            Just(BodyFraming::Length),
+            prop::collection::vec(1_usize..3000, 1..5).prop_map(BodyFraming::Chunks),
+            Just(BodyFraming::Close),
         ],
         cuts in prop::collection::vec(prop_oneof![1_usize..50, 1_usize..9000], 1..5),
         pauses in any::<u64>(),
-        room in prop_oneof![1_usize..300, Just(65_536)],
+        capacity in prop_oneof![1_usize..300, Just(65_536)],
         headroom in prop_oneof![Just(0_usize), Just(8192)],
         poll_bytes_max in prop_oneof![1_usize..3000, Just(1 << 18)],
         content_type in prop_oneof![3 => Just("text/plain"), 1 => Just("image/png")],
@@ -82,10 +82,10 @@ proptest! {
                 collected_bytes_max,
                 ..FetcherLimits::default()
             };
-            let mut client = Client::new(limits, headroom, room);
+            let mut client = Client::new(limits, headroom, capacity);
             client.script(in_parts(&data, &cuts, pauses, &form));
             client.fetch(0);
-            assert!(client.fetcher.holds_nothing());
+            assert!(client.fetcher.has_released_all());
             let connections = client.fetcher.connections();
             let (given, result) = client.sink.take(0);
             let body = result.is_ok().then_some(given.body);
@@ -107,7 +107,7 @@ proptest! {
         body_bytes in 100_usize..60_000,
         limit in 1_u64..60_000,
         again in any::<bool>(),
-        room in prop_oneof![1_usize..300, Just(65_536)],
+        capacity in prop_oneof![1_usize..300, Just(65_536)],
     ) {
         let body = exposition(body_bytes);
         let mut content = gzip(&body);
@@ -117,9 +117,9 @@ proptest! {
         let bytes = body.len() as u64 * if again { 2 } else { 1 };
         for whole_body_bytes_max in [0, 1 << 20] {
             let limits = FetcherLimits { whole_body_bytes_max, ..FetcherLimits::default() };
-            let mut client = Client::new(limits, 0, room);
+            let mut client = Client::new(limits, 0, capacity);
             client.rules.body_size_limit_bytes = limit;
-            client.script(vec![Act::Bytes(framed(GZIP, &content, &Form::Length))]);
+            client.script(vec![Act::Bytes(framed(GZIP, &content, &BodyFraming::Length))]);
             client.fetch(0);
             let (_, result) = client.sink.take(0);
             if bytes < limit {
@@ -139,7 +139,11 @@ fn a_bomb_is_worked_on_in_steps() {
     let member = gzip(&b"a_bomb 17\n".repeat(BOMB_BYTES / 10));
     assert!(member.len() < 256 << 10);
     let limits = FetcherLimits::default();
-    for form in [Form::Length, Form::Chunks(vec![1000]), Form::Close] {
+    for form in [
+        BodyFraming::Length,
+        BodyFraming::Chunks(vec![1000]),
+        BodyFraming::Close,
+    ] {
         let mut stream = member.clone();
         let at = stream.len() - 4;
         stream[at..].copy_from_slice(&[0, 16, 0, 0]);
@@ -147,7 +151,8 @@ fn a_bomb_is_worked_on_in_steps() {
         let data = framed(GZIP, &stream, &form);
         client.script(in_parts(&data, &[usize::MAX], 0, &form));
         client.start(0, &["10.0.0.1:1"]);
-        let (mut polls, mut given) = (0, 0);
+        let mut polls = 0;
+        let mut given = 0;
         while client.fetcher.in_flight() > 0 {
             client.poll();
             let delivered = client.sink.given.get(&0);
@@ -159,14 +164,18 @@ fn a_bomb_is_worked_on_in_steps() {
         assert!(polls > BOMB_BYTES / 2 / limits.poll_bytes_max, "{polls}");
         let error = client.sink.error(0);
         assert_eq!(error, FetchError::Gzip(inflate::GzipError::Length));
-        assert!(client.fetcher.holds_nothing());
+        assert!(client.fetcher.has_released_all());
     }
 }
 
 #[test]
 fn a_body_that_arrives_at_once_is_one_window() {
     let body = exposition(60_000);
-    for form in [Form::Length, Form::Chunks(vec![2048]), Form::Close] {
+    for form in [
+        BodyFraming::Length,
+        BodyFraming::Chunks(vec![2048]),
+        BodyFraming::Close,
+    ] {
         let mut client = Client::new(FetcherLimits::default(), 8192, 65_536);
         let data = framed(GZIP, &gzip(&body), &form);
         client.script(vec![Act::Bytes(data), Act::Close]);
@@ -177,6 +186,6 @@ fn a_body_that_arrives_at_once_is_one_window() {
         // The pool allocated only its 128 KiB scratch buffer. The exception is a body that ends by
         // closing the connection, which has to be buffered until then.
         let pooled_bytes = client.fetcher.memory_use().pooled_bytes;
-        assert!(pooled_bytes == 128 << 10 || matches!(form, Form::Close));
+        assert!(pooled_bytes == 128 << 10 || matches!(form, BodyFraming::Close));
     }
 }

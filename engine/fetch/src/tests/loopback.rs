@@ -1,7 +1,7 @@
 //! Tests the fetcher on both drivers against correct and faulty servers on loopback.
 
 use super::server::*;
-use super::{Form, GZIP, exposition, framed, gzip, ok};
+use super::{BodyFraming, GZIP, exposition, framed, gzip, ok};
 use crate::*;
 use std::io::{Read, Write};
 use std::net::{SocketAddr, TcpListener};
@@ -55,9 +55,9 @@ fn a_connection_is_kept_between_scrapes<D: Loopback>() {
     let bodies = [exposition(100), exposition(300_000), exposition(20_000)];
     let plain = ok("", &bodies[0]);
     let zipped = ok(GZIP, &gzip(&bodies[1]));
-    let chunked = framed("", &bodies[2], &Form::Chunks(vec![777]));
+    let chunked = framed("", &bodies[2], &BodyFraming::Chunks(vec![777]));
     let server = Server::new(move |listener| {
-        let requests = answer(&listener, &[plain, zipped, chunked]);
+        let requests = respond(&listener, &[plain, zipped, chunked]);
         assert!(requests[0].starts_with("GET /metrics HTTP/1.1\r\nHost: 127.0.0.1:"));
         assert!(requests.iter().all(|request| *request == requests[0]));
     });
@@ -82,7 +82,7 @@ fn a_connection_closed_between_scrapes_is_replaced<D: Loopback>() {
             wait_taken.recv().unwrap();
             drop(stream);
             closed.send(()).unwrap();
-            answer(&listener, &[ok("", b"a 2\n")]);
+            respond(&listener, &[ok("", b"a 2\n")]);
         });
         let mut client = Client::<D>::new();
         client.fetch(0, server.address);
@@ -204,7 +204,7 @@ fn truncated_and_damaged_bodies_fail<D: Loopback>() {
         (flipped, ("gzip: invalid length", "gzip")),
     ] {
         let server = Server::new(move |listener| {
-            answer(&listener, &[response]);
+            respond(&listener, &[response]);
         });
         let mut client = Client::<D>::new();
         client.fetch(0, server.address);
@@ -249,7 +249,7 @@ fn endless_bodies_and_bombs_stop_at_the_limit<D: Loopback>() {
 fn a_body_delimited_by_close<D: Loopback>() {
     let server = Server::new(|listener| {
         let head = b"HTTP/1.0 200 OK\r\nContent-Type: text/plain\r\n\r\n".to_vec();
-        answer(&listener, &[[head, exposition(200_000)].concat()]);
+        respond(&listener, &[[head, exposition(200_000)].concat()]);
     });
     let mut client = Client::<D>::new();
     client.fetch(0, server.address);
@@ -260,7 +260,7 @@ fn a_body_delimited_by_close<D: Loopback>() {
 
 fn ipv6<D: Loopback>() {
     let script = |listener: TcpListener| {
-        let requests = answer(&listener, &[ok("", b"a 1\n")]);
+        let requests = respond(&listener, &[ok("", b"a 1\n")]);
         assert!(requests[0].contains("\r\nHost: [::1]:"), "{}", requests[0]);
     };
     let Ok(server) = Server::at("[::1]:0", script) else {
@@ -293,7 +293,7 @@ fn refused_connections_name_the_address_and_the_next_one_is_tried<D: Loopback>()
     );
 
     let server = Server::new(|listener| {
-        answer(&listener, &[ok("", b"a 1\n"), ok("", b"a 2\n")]);
+        respond(&listener, &[ok("", b"a 1\n"), ok("", b"a 2\n")]);
     });
     for reused in [false, true] {
         client.start(0, &[dead, server.address]);
@@ -306,7 +306,7 @@ fn refused_connections_name_the_address_and_the_next_one_is_tried<D: Loopback>()
 fn two_thousand_at_once<D: Loopback>() {
     const TARGETS: usize = 2000;
     let server = Server::new(|listener| {
-        // All connections are open before the first answer.
+        // All connections are open before the first response.
         let mut streams: Vec<_> = (0..TARGETS).map(|_| accept_one(&listener)).collect();
         for round in 0..2 {
             let response = ok("", format!("round {round}\n").as_bytes());
@@ -415,7 +415,7 @@ fn a_target_that_is_forgotten_says_nothing_more<D: Loopback>() {
         let mut stream = accept_one(&listener);
         request.send(read_request(&mut stream)).unwrap();
         assert_eq!(stream.read(&mut [0]).unwrap_or(0), 0);
-        answer(&listener, &[ok("", b"a 1\n")]);
+        respond(&listener, &[ok("", b"a 1\n")]);
     });
     let mut client = Client::<D>::new();
     client.start(0, &[server.address]);

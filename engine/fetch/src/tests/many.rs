@@ -83,7 +83,13 @@ fn a_very_long_body_goes_on_without_keeping_the_fetcher_behind() {
     let parts = response.chunks(64 << 10);
     client.script(parts.map(|part| Act::Bytes(part.to_vec())).collect());
     client.start(0, &["10.0.0.1:1"]);
-    let read = |client: &Client| client.sink.given.get(&0).map_or(0, |it| it.body.len());
+    let read = |client: &Client| {
+        client
+            .sink
+            .given
+            .get(&0)
+            .map_or(0, |delivered| delivered.body.len())
+    };
     while read(&client) < 1 << 20 {
         client.poll();
     }

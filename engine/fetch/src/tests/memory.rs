@@ -2,7 +2,7 @@
 //! faults.
 
 use super::scripted::{Act, Client, in_parts};
-use super::{Form, GZIP, exposition, framed, gzip, ok};
+use super::{BodyFraming, GZIP, exposition, framed, gzip, ok};
 use crate::*;
 use proptest::prelude::*;
 
@@ -28,15 +28,15 @@ proptest! {
         open_end in any::<bool>(),
         zipped in any::<bool>(),
         form in prop_oneof![
-            Just(Form::Length),
+            Just(BodyFraming::Length),
             prop::collection::vec(prop_oneof![1_usize..20, 1_usize..5000], 1..5)
-                .prop_map(Form::Chunks),
-            Just(Form::Close),
+                .prop_map(BodyFraming::Chunks),
+            Just(BodyFraming::Close),
         ],
         cuts in prop::collection::vec(prop_oneof![1_usize..20, 1_usize..9000], 1..6),
         pauses in any::<u64>(),
         headroom in prop_oneof![Just(0_usize), 0_usize..300, Just(8192)],
-        room in 1_usize..9000,
+        capacity in 1_usize..9000,
         poll_bytes_max in prop_oneof![1_usize..10_000, Just(1 << 18)],
         lines_left in 0_usize..3,
         whole_body_bytes_max in prop_oneof![Just(0), 1_usize..100_000, Just(1 << 20)],
@@ -53,7 +53,7 @@ proptest! {
             collected_bytes_max,
             ..FetcherLimits::default()
         };
-        let mut client = Client::new(limits, headroom, room);
+        let mut client = Client::new(limits, headroom, capacity);
         client.sink.lines_left = lines_left;
         client.script(in_parts(&data, &cuts, pauses, &form));
         client.fetch(3);
@@ -61,8 +61,8 @@ proptest! {
         let stats = result.unwrap();
         prop_assert_eq!(given.body, body);
         prop_assert_eq!(stats.wire_bytes, data.len() as u64);
-        prop_assert!(client.fetcher.holds_nothing());
-        prop_assert_eq!(client.fetcher.driver_mut().open, usize::from(form != Form::Close));
+        prop_assert!(client.fetcher.has_released_all());
+        prop_assert_eq!(client.fetcher.driver_mut().open, usize::from(form != BodyFraming::Close));
     }
 }
 
@@ -113,7 +113,7 @@ fn limits_of_lines_and_bodies() {
         }
         client.fetcher.forget(1);
         client.fetcher.forget(2);
-        assert!(client.fetcher.holds_nothing());
+        assert!(client.fetcher.has_released_all());
     }
 }
 
@@ -187,7 +187,7 @@ fn addresses_are_tried_in_turn_and_the_one_that_works_is_kept() {
         error.to_string(),
         "dial tcp 10.0.0.1:1: connect: connection refused"
     );
-    assert!(client.fetcher.holds_nothing());
+    assert!(client.fetcher.has_released_all());
     client.start(0, &[]);
     assert_eq!(
         client.sink.error(0).to_string(),
@@ -219,7 +219,7 @@ fn a_lost_connection_is_replaced_once() {
         client.script(again(Act::Pause));
         client.fetch(0);
         assert!(!client.sink.take(0).1.unwrap().connection_reused);
-        assert!(client.fetcher.holds_nothing());
+        assert!(client.fetcher.has_released_all());
     }
     // There is no retry after the first byte of a response.
     let mut client = Client::new(FetcherLimits::default(), 0, 100);
@@ -289,7 +289,7 @@ fn responses_over_the_bound_wait_their_turn() {
         assert_eq!((given.body, result.is_ok()), (body.clone(), true));
     }
     client.fetcher.forget(1);
-    assert!(client.fetcher.holds_nothing());
+    assert!(client.fetcher.has_released_all());
 }
 
 #[test]

@@ -55,7 +55,7 @@ const GZIP: &str = "Content-Encoding: gzip\r\n";
 
 /// How the end of a response body is signalled.
 #[derive(Debug, Clone, PartialEq)]
-enum Form {
+enum BodyFraming {
     Length,
     Chunks(Vec<usize>),
     Close,
@@ -63,19 +63,19 @@ enum Form {
 
 /// Builds a whole response with status 200. Each header line in `fields` must end with CRLF.
 fn ok(fields: &str, body: &[u8]) -> Vec<u8> {
-    framed(fields, body, &Form::Length)
+    framed(fields, body, &BodyFraming::Length)
 }
 
-fn framed(fields: &str, content: &[u8], form: &Form) -> Vec<u8> {
+fn framed(fields: &str, content: &[u8], form: &BodyFraming) -> Vec<u8> {
     let head = format!("HTTP/1.1 200 OK\r\nContent-Type: text/plain\r\n{fields}");
     let length = content.len();
     match form {
-        Form::Length => {
+        BodyFraming::Length => {
             let head = format!("{head}Content-Length: {length}\r\n\r\n");
             [head.as_bytes(), content].concat()
         }
-        Form::Close => [head.as_bytes(), b"\r\n", content].concat(),
-        Form::Chunks(sizes) => {
+        BodyFraming::Close => [head.as_bytes(), b"\r\n", content].concat(),
+        BodyFraming::Chunks(sizes) => {
             let mut data = format!("{head}Transfer-Encoding: chunked\r\n\r\n").into_bytes();
             for chunk in parts(content, sizes) {
                 data.extend(format!("{:x}\r\n", chunk.len()).bytes());

@@ -169,7 +169,7 @@ fn refused() {
             chunked(&format!("0\r\n{}", "A: b\r\n".repeat(12_000))),
             "trailers longer",
         ),
-        ("".to_owned(), "before it answered"),
+        ("".to_owned(), "before it responded"),
         (
             "HTTP/1.1 200 OK\r\nA".to_owned(),
             "inside the response head",
@@ -189,7 +189,7 @@ fn refused() {
 }
 
 #[derive(Debug, Clone)]
-enum Form {
+enum BodyFraming {
     Length,
     Chunked(Vec<usize>, bool),
     Close,
@@ -200,10 +200,10 @@ proptest! {
     fn random_responses_split_anywhere(
         body in prop::collection::vec(any::<u8>(), 0..3000),
         form in prop_oneof![
-            Just(Form::Length),
+            Just(BodyFraming::Length),
             (prop::collection::vec(1_usize..700, 1..5), any::<bool>())
-                .prop_map(|(sizes, extras)| Form::Chunked(sizes, extras)),
-            Just(Form::Close),
+                .prop_map(|(sizes, extras)| BodyFraming::Chunked(sizes, extras)),
+            Just(BodyFraming::Close),
         ],
         interim in 0_usize..3,
         padding in 0_usize..3000,
@@ -213,17 +213,17 @@ proptest! {
         let mut data = b"HTTP/1.1 103 Early Hints\r\nA: b\r\n\r\n".repeat(interim);
         data.extend(format!("HTTP/1.1 200 OK\r\nX: {}\r\n", "x".repeat(padding)).bytes());
         let framing = match &form {
-            Form::Length if body.is_empty() => Framing::Empty,
-            Form::Length => Framing::Length(body.len() as u64),
-            Form::Chunked(..) => Framing::Chunked,
-            Form::Close => Framing::Close,
+            BodyFraming::Length if body.is_empty() => Framing::Empty,
+            BodyFraming::Length => Framing::Length(body.len() as u64),
+            BodyFraming::Chunked(..) => Framing::Chunked,
+            BodyFraming::Close => Framing::Close,
         };
         match &form {
-            Form::Length => {
+            BodyFraming::Length => {
                 data.extend(format!("Content-Length: {}\r\n\r\n", body.len()).bytes());
                 data.extend_from_slice(&body);
             }
-            Form::Chunked(sizes, extras) => {
+            BodyFraming::Chunked(sizes, extras) => {
                 data.extend(b"Transfer-Encoding: chunked\r\n\r\n");
                 for chunk in parts(&body, sizes) {
                     let extension = if *extras { ";name=value" } else { "" };
@@ -233,12 +233,12 @@ proptest! {
                 }
                 data.extend(if *extras { &b"0\r\nTrailer: x\r\n\r\n"[..] } else { b"0\r\n\r\n" });
             }
-            Form::Close => {
+            BodyFraming::Close => {
                 data.extend(b"\r\n");
                 data.extend_from_slice(&body);
             }
         }
-        let ends = !matches!(form, Form::Close);
+        let ends = !matches!(form, BodyFraming::Close);
         if ends {
             data.extend_from_slice(&after);
         }

@@ -10,7 +10,7 @@ use std::sync::mpsc::channel;
 use std::time::{Duration, Instant};
 
 /// Accepts `count` connections, reads one request from each, then sends `response` on all.
-fn answer_all(listener: &TcpListener, count: usize, response: &[u8]) -> Vec<TcpStream> {
+fn respond_to_all(listener: &TcpListener, count: usize, response: &[u8]) -> Vec<TcpStream> {
     let mut streams: Vec<_> = (0..count).map(|_| accept_one(listener)).collect();
     for stream in &mut streams {
         assert!(!read_request(stream).is_empty());
@@ -33,7 +33,7 @@ fn responses_that_wait_do_not_keep_others_from_the_buffers() {
     let response = ok("", &body);
     let (done, wait_done) = channel();
     let server = Server::new(move |listener| {
-        let streams = answer_all(&listener, TARGETS, &response);
+        let streams = respond_to_all(&listener, TARGETS, &response);
         wait_done.recv().unwrap();
         drop(streams);
     });
@@ -80,7 +80,7 @@ fn polling_goes_on_until_all_responses_that_have_arrived_are_read() {
     let (asked, wait_asked) = channel();
     let server = Server::new(move |listener| {
         asked
-            .send(answer_all(&listener, TARGETS as usize, b""))
+            .send(respond_to_all(&listener, TARGETS as usize, b""))
             .unwrap();
     });
     let mut client = Client::<Uring>::new();
@@ -171,7 +171,7 @@ fn the_driver_ends_with_operations_under_way() {
     }
     let (accepted, wait_accepted) = channel();
     let server = Server::new(move |listener| {
-        let mut streams = answer_all(&listener, 20, b"");
+        let mut streams = respond_to_all(&listener, 20, b"");
         accepted.send(()).unwrap();
         for stream in &mut streams {
             assert_eq!(stream.read(&mut [0]).unwrap_or(0), 0);

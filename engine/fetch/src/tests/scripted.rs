@@ -1,7 +1,7 @@
 //! Simulates sockets in memory by playing a script for each connection.
 
 use super::sink::Lines;
-use super::{Form, ok, parts, rules};
+use super::{BodyFraming, ok, parts, rules};
 use crate::*;
 use ringscrape_model::settings::ScrapeRules;
 use std::collections::VecDeque;
@@ -34,7 +34,7 @@ pub(super) struct Memory {
     pub(super) scripts: VecDeque<Result<Vec<Act>, OpenError>>,
     pub(super) events: Vec<Event>,
     headroom: usize,
-    room: usize,
+    capacity: usize,
     buffer: Vec<u8>,
     /// Connections that are open.
     pub(super) open: usize,
@@ -81,10 +81,10 @@ impl Driver for Memory {
     fn receive(&mut self, connection: &mut Connection) -> io::Result<Received<'_>> {
         let bytes = match connection.acts.pop_front() {
             Some(Act::Bytes(mut bytes)) => {
-                if bytes.len() > self.room {
+                if bytes.len() > self.capacity {
                     connection
                         .acts
-                        .push_front(Act::Bytes(bytes.split_off(self.room)));
+                        .push_front(Act::Bytes(bytes.split_off(self.capacity)));
                 }
                 bytes
             }
@@ -148,10 +148,10 @@ pub(super) struct Client {
 }
 
 impl Client {
-    pub(super) fn new(limits: FetcherLimits, headroom: usize, room: usize) -> Client {
+    pub(super) fn new(limits: FetcherLimits, headroom: usize, capacity: usize) -> Client {
         let driver = Memory {
             headroom,
-            room,
+            capacity,
             ..Memory::default()
         };
         Client {
@@ -207,7 +207,7 @@ impl Client {
 }
 
 /// Delivers a response in parts. Bit N of `pauses` puts a pause after part N.
-pub(super) fn in_parts(data: &[u8], cuts: &[usize], pauses: u64, form: &Form) -> Vec<Act> {
+pub(super) fn in_parts(data: &[u8], cuts: &[usize], pauses: u64, form: &BodyFraming) -> Vec<Act> {
     let mut acts = Vec::new();
     for (n, part) in parts(data, cuts).into_iter().enumerate() {
         acts.push(Act::Bytes(part.to_vec()));
@@ -215,7 +215,7 @@ pub(super) fn in_parts(data: &[u8], cuts: &[usize], pauses: u64, form: &Form) ->
             acts.push(Act::Pause);
         }
     }
-    if matches!(form, Form::Close) {
+    if matches!(form, BodyFraming::Close) {
         acts.push(Act::Close);
     }
     acts

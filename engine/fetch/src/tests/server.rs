@@ -77,15 +77,15 @@ pub(crate) fn read_request(stream: &mut TcpStream) -> String {
 
 /// Accepts one connection, answers successive requests with `responses`, then closes it. Returns
 /// the requests.
-pub(crate) fn answer(listener: &TcpListener, responses: &[Vec<u8>]) -> Vec<String> {
+pub(crate) fn respond(listener: &TcpListener, responses: &[Vec<u8>]) -> Vec<String> {
     let mut stream = accept_one(listener);
-    let answer = |response: &Vec<u8>| {
+    let response = |response: &Vec<u8>| {
         let request = read_request(&mut stream);
         assert!(!request.is_empty(), "the client closed");
         stream.write_all(response).expect("the client reads");
         request
     };
-    responses.iter().map(answer).collect()
+    responses.iter().map(response).collect()
 }
 
 /// A driver to be tested on real sockets.
@@ -203,6 +203,6 @@ impl<D: Loopback> Client<D> {
     /// Runs until no fetch is in flight.
     pub(crate) fn finish(&mut self) {
         self.run_until(|client| client.fetcher.in_flight() == 0);
-        assert!(self.fetcher.holds_nothing());
+        assert!(self.fetcher.has_released_all());
     }
 }

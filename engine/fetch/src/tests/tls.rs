@@ -138,7 +138,7 @@ impl Client {
         self.start(0);
         self.settle();
         self.fetcher.timeout(0, &mut self.sink);
-        assert!(self.fetcher.holds_nothing());
+        assert!(self.fetcher.has_released_all());
         let (given, result) = self.sink.take(0);
         result.map(|stats| (given.body, stats.connection_reused))
     }
@@ -162,7 +162,9 @@ proptest! {
         let mut client = Client::new(server_config(suite, record_bytes), proxy, limits);
         let body = exposition(body_bytes);
         let peers = client.peers();
-        (peers.cuts, peers.updates_keys, peers.closes) = (cuts, updates_keys, closes);
+        peers.cuts = cuts;
+        peers.updates_keys = updates_keys;
+        peers.closes = closes;
         peers.response = match (is_gzip, closes) {
             (true, _) => ok(GZIP, &gzip(&body)),
             (_, true) => [b"HTTP/1.0 200 OK\nContent-Type: text/plain\n\n", &body[..]].concat(),
@@ -182,7 +184,8 @@ proptest! {
         let server = server_config(suite, record_bytes);
         let mut client = Client::new(server, proxy, FetcherLimits::default());
         let body = exposition(2000);
-        (client.peers().cuts, client.peers().response) = (cuts, ok("", &body));
+        client.peers().cuts = cuts;
+        client.peers().response = ok("", &body);
         client.fetch().unwrap();
         client.fetcher.forget(0);
         let all_bytes = client.peers().received_bytes;
@@ -243,9 +246,9 @@ fn handshakes_are_bounded_in_a_poll_and_in_flight_and_silent_servers_make_room()
         ..FetcherLimits::default()
     };
     let mut client = Client::new(server_config(suites()[0], None), None, limits);
-    let answering = std::mem::replace(&mut client.peers().layers, vec![Layer::Silence]);
+    let responding = std::mem::replace(&mut client.peers().layers, vec![Layer::Silence]);
     (0..10).for_each(|id| client.start(id));
-    client.peers().layers = answering;
+    client.peers().layers = responding;
     (10..101).for_each(|id| client.start(id));
     client.settle();
     assert_eq!(client.peers().hellos, 10);
@@ -257,7 +260,8 @@ fn handshakes_are_bounded_in_a_poll_and_in_flight_and_silent_servers_make_room()
     client.now.monotonic_ns = 500_000_000;
     let mut before = (10, 0);
     while client.poll() {
-        let (begun, ended) = (client.peers().hellos, client.peers().handshakes.len());
+        let begun = client.peers().hellos;
+        let ended = client.peers().handshakes.len();
         assert!(begun - before.0 <= 4 && ended - before.1 <= 2 && begun - ended <= 20);
         before = (begun, ended);
     }
@@ -334,7 +338,8 @@ unsafe impl GlobalAlloc for Counting {
 #[test]
 fn an_idle_connection_with_its_session_takes_less_than_8_kib() {
     let mut client = Client::usual(None);
-    (client.peers().cuts, client.peers().response) = (vec![5000], ok("", &exposition(100_000)));
+    client.peers().cuts = vec![5000];
+    client.peers().response = ok("", &exposition(100_000));
     client.fetch().unwrap();
     assert_eq!(client.fetcher.connections(), 1);
     client.peers().servers.clear();
@@ -391,7 +396,8 @@ fn a_refusal_of_http1_is_repeated_once_in_a_fetch_if_http2_is_enabled() {
 /// A client with `enable_http2`, and a server that chooses HTTP/2 if it is offered.
 fn with_both_protocols() -> Client {
     let protocols = vec![b"h2".to_vec(), b"http/1.1".to_vec()];
-    let (mut server, mut config) = (server_config(suites()[0], None), client_config());
+    let mut server = server_config(suites()[0], None);
+    let mut config = client_config();
     Arc::make_mut(&mut server).alpn_protocols = protocols.clone();
     Arc::make_mut(&mut config).alpn_protocols = protocols;
     let mut client = Client::new(server, None, FetcherLimits::default());
@@ -406,8 +412,11 @@ fn with_both_protocols() -> Client {
 #[test]
 fn http2_is_kept_only_while_it_works_and_http1_is_refused_again_and_again() {
     // The statuses 200 and 500 in HPACK.
-    let (good, bad) = (0x88, 0x8e);
-    let (old, new, failed) = (Some("old 1\n"), Some("new 1\n"), None);
+    let good = 0x88;
+    let bad = 0x8e;
+    let old = Some("old 1\n");
+    let new = Some("new 1\n");
+    let failed = None;
     let mut client = with_both_protocols();
     for (second, takes_http1, status, body, connections) in [
         // Single refusals, as by an exporter that restarts, count only for their own fetch.

@@ -70,7 +70,7 @@ impl Peers {
         });
     }
 
-    fn answer(&mut self, layers: &mut [Running], mut bytes: &[u8]) -> Vec<u8> {
+    fn respond(&mut self, layers: &mut [Running], mut bytes: &[u8]) -> Vec<u8> {
         let mut output = Vec::new();
         match layers {
             _ if bytes.is_empty() => {}
@@ -82,7 +82,7 @@ impl Peers {
                 }
             }
             [Running::Silence, ..] => {}
-            [Running::Dialogue([], _), inner @ ..] => return self.answer(inner, bytes),
+            [Running::Dialogue([], _), inner @ ..] => return self.respond(inner, bytes),
             [Running::Dialogue(lines, heard), ..] => {
                 heard.extend(bytes);
                 if heard == lines[0].0 {
@@ -92,7 +92,8 @@ impl Peers {
                 }
             }
             [Running::Tls(tls), inner @ ..] => {
-                let (mut plain, was_handshaking) = (Vec::new(), tls.is_handshaking());
+                let mut plain = Vec::new();
+                let was_handshaking = tls.is_handshaking();
                 while !bytes.is_empty()
                     && tls.read_tls(&mut bytes).is_ok_and(|read| read > 0)
                     && tls.process_new_packets().is_ok()
@@ -102,14 +103,14 @@ impl Peers {
                 if was_handshaking && !tls.is_handshaking() {
                     self.handshakes.extend(tls.handshake_kind());
                 }
-                let answer = self.answer(inner, &plain);
+                let response = self.respond(inner, &plain);
                 tls.set_buffer_limit(None);
-                if self.updates_keys && !answer.is_empty() {
+                if self.updates_keys && !response.is_empty() {
                     // TLS 1.2 has no key updates.
                     let _ = tls.refresh_traffic_keys();
                 }
-                tls.writer().write_all(&answer).unwrap();
-                if self.closes && inner.is_empty() && !answer.is_empty() {
+                tls.writer().write_all(&response).unwrap();
+                if self.closes && inner.is_empty() && !response.is_empty() {
                     tls.send_close_notify();
                 }
                 while tls.wants_write() {
@@ -147,7 +148,9 @@ impl Driver for Peers {
         let mut server = std::mem::take(server.ok_or(io::Error::from_raw_os_error(libc::EPIPE))?);
         self.hellos += usize::from(!std::mem::replace(&mut server.was_spoken_to, true));
         let taken = &bytes[..bytes.len().min(200)];
-        server.output.extend(self.answer(&mut server.layers, taken));
+        server
+            .output
+            .extend(self.respond(&mut server.layers, taken));
         self.tell(server.token);
         self.servers[*connection] = server;
         Ok(taken.len())
@@ -170,7 +173,8 @@ impl Driver for Peers {
         server.offset += len;
         self.received_bytes += len;
         self.buffer = server.output.drain(..len).collect();
-        let (token, is_last) = (server.token, server.output.is_empty());
+        let token = server.token;
+        let is_last = server.output.is_empty();
         let pauses = len.is_multiple_of(2) && !is_last;
         if pauses {
             self.tell(token);

@@ -23,7 +23,8 @@ impl LastSession {
         output: &mut Vec<u8>,
     ) -> Result<Tls, Error> {
         if self.peer.as_ref() != Some(peer) {
-            (self.peer, self.session) = (Some(peer.clone()), None);
+            self.peer = Some(peer.clone());
+            self.session = None;
         }
         let mut config = ClientConfig::clone(&peer.config);
         config.enable_secret_extraction = true;

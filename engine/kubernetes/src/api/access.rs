@@ -94,7 +94,8 @@ pub(crate) struct Cluster {
     connections: std::sync::Mutex<Option<Arc<Connections>>>,
 }
 
-/// An HTTP client with its pool of connections. Responses outlive it.
+/// An HTTP client with its connection pool. Responses in progress stay readable after it is
+/// dropped.
 pub(super) struct Connections {
     http: Arc<HttpClientConfig>,
     pub(super) api: Api,
@@ -140,7 +141,7 @@ impl Cluster {
     }
 
     /// Forgets credentials that the server has refused.
-    pub(super) async fn forget(&self, refused: &Login) {
+    pub(super) async fn discard_login(&self, refused: &Login) {
         self.login
             .lock()
             .await

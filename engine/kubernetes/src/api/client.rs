@@ -12,15 +12,15 @@ use std::sync::Weak;
 
 pub(super) const JSON: &str = "application/json";
 /// The idle timeout before and during a response, except for watches.
-const SILENCE_MAX: Duration = Duration::from_secs(30);
-/// This much is inflated at a time, which gives at most a thousand times as much.
+const IDLE_TIMEOUT: Duration = Duration::from_secs(30);
+/// How much compressed data is inflated at a time. The output is at most a thousand times as large.
 const GZIP_STEP_BYTES: usize = 4 << 10;
 
 pub(super) struct ApiClient {
     cluster: Arc<Cluster>,
     source: Source,
     /// The connections that the last request used.
-    used: Weak<Connections>,
+    last_connections: Weak<Connections>,
 }
 
 impl ApiClient {
@@ -28,14 +28,14 @@ impl ApiClient {
         Self {
             cluster,
             source: source.clone(),
-            used: Weak::new(),
+            last_connections: Weak::new(),
         }
     }
 
     /// Makes the next request of any client open a new connection, which a load balancer may route
     /// to a healthy server. Has no effect if that has happened since this client's last request.
     pub(super) fn disconnect(&self) {
-        self.cluster.disconnect(&self.used);
+        self.cluster.disconnect(&self.last_connections);
     }
 
     /// How many clients share the connections, each with one request or watch at a time.
@@ -44,8 +44,8 @@ impl ApiClient {
     }
 
     /// Whether the last request went over connections that new requests no longer use.
-    pub(super) fn is_left_behind(&self) -> bool {
-        self.used.strong_count() == 0
+    pub(super) fn uses_retired_connections(&self) -> bool {
+        self.last_connections.strong_count() == 0
     }
 
     /// Sends a GET request and returns the response with its body unread. Empty parameters are left
@@ -54,17 +54,18 @@ impl ApiClient {
         &mut self,
         path: &str,
         query: &[(&str, &str)],
-        (accept, encoding): (&str, &str),
+        accept: &str,
+        encoding: &str,
     ) -> Result<Response> {
         let login = self.cluster.login().await?;
         let mut http = HttpClientConfig::clone(&login.http);
         let token = take_token(&mut http);
         let api = {
             let connections = self.cluster.connections(http, &self.source);
-            self.used = Arc::downgrade(&connections);
+            self.last_connections = Arc::downgrade(&connections);
             connections.api.at(&login.server)
         };
-        let api = api.timeout(SILENCE_MAX).header("Accept", accept);
+        let api = api.timeout(IDLE_TIMEOUT).header("Accept", accept);
         let api = api.header("Accept-Encoding", encoding);
         let api = api.header("Authorization", token.expose());
         let response = api.open(api.request(path, query)?).await;
@@ -72,16 +73,18 @@ impl ApiClient {
             .as_ref()
             .is_err_and(|error| error.status == Some(401))
         {
-            self.cluster.forget(&login).await;
+            self.cluster.discard_login(&login).await;
         }
         response
     }
 
     /// Gets one object.
     pub(super) async fn get(&mut self, path: &str) -> Result<Vec<u8>> {
-        let (mut response, mut body) = (self.open(path, &[], (JSON, "")).await?, Vec::new());
-        let read = tokio::time::timeout(SILENCE_MAX, response.read(&mut body, OBJECT_BYTES_MAX));
-        read.await.map_err(|_| silent(SILENCE_MAX))??;
+        let mut response = self.open(path, &[], JSON, "").await?;
+        let mut body = Vec::new();
+        let read = tokio::time::timeout(IDLE_TIMEOUT, response.read(&mut body, OBJECT_BYTES_MAX));
+        read.await
+            .map_err(|_| idle_timeout_message(IDLE_TIMEOUT))??;
         Ok(body)
     }
 }
@@ -111,10 +114,8 @@ pub(super) struct ListBody {
 impl ListBody {
     pub(super) fn new(response: Response) -> Self {
         let is_gzip = response.header("content-encoding") == Some("gzip");
-        let (gzip, unread) = (
-            is_gzip.then(|| MultiGzDecoder::new(Vec::new())),
-            Bytes::new(),
-        );
+        let gzip = is_gzip.then(|| MultiGzDecoder::new(Vec::new()));
+        let unread = Bytes::new();
         Self {
             response,
             gzip,
@@ -132,8 +133,8 @@ impl ListBody {
         let damaged = |error| format!("the compressed list is damaged: {error}");
         tokio::task::yield_now().await;
         if self.unread.is_empty() {
-            let chunk = tokio::time::timeout(SILENCE_MAX, self.response.chunk()).await;
-            let Some(chunk) = chunk.map_err(|_| silent(SILENCE_MAX))?? else {
+            let chunk = tokio::time::timeout(IDLE_TIMEOUT, self.response.chunk()).await;
+            let Some(chunk) = chunk.map_err(|_| idle_timeout_message(IDLE_TIMEOUT))?? else {
                 let rest = self.gzip.take().map(MultiGzDecoder::finish).transpose();
                 return Ok(rest.map_err(damaged)?.map(Bytes::from));
             };
@@ -144,12 +145,12 @@ impl ListBody {
         };
         let step = self.unread.split_to(self.unread.len().min(GZIP_STEP_BYTES));
         gzip.write_all(&step).map_err(damaged)?;
-        // The end of a streamed list is not the end of its response.
+        // Flush the decoder, because a streamed list ends before its response does.
         gzip.flush().map_err(damaged)?;
         Ok(Some(std::mem::take(gzip.get_mut()).into()))
     }
 }
 
-pub(super) fn silent(time: Duration) -> String {
+pub(super) fn idle_timeout_message(time: Duration) -> String {
     format!("the API server has sent nothing for {time:?}")
 }

@@ -49,7 +49,7 @@ fn to_json(node: &yaml::Node) -> Value {
         yaml::Value::List(items) => items.iter().map(to_json).collect(),
         yaml::Value::Map(entries) => entries
             .iter()
-            .map(|one| (one.key.clone(), to_json(&one.node)))
+            .map(|entry| (entry.key.clone(), to_json(&entry.node)))
             .collect(),
     }
 }

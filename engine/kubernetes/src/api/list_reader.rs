@@ -1,22 +1,24 @@
-//! Reads the objects of a list's page on several threads while more of it arrives.
+//! Parses the objects of one page of a list on several threads, while the rest of the page is still
+//! arriving.
 
 use crate::objects::batch::Batch;
-use crate::objects::read::Read;
+use crate::objects::read::ParsedObject;
 use crate::objects::resource::Resource;
 use ringscrape_runtime::task;
 use std::collections::VecDeque;
 use std::sync::LazyLock;
 use tokio::sync::oneshot;
 
-/// More threads would only wait for the one that receives and splits the list.
+/// The maximum number of parsing threads. More would only wait for the thread that receives and
+/// splits the list.
 const THREADS_MAX: usize = 4;
 
-type Objects = Result<Vec<Read>, String>;
+type Objects = Result<Vec<ParsedObject>, String>;
 
 /// Takes the JSON of objects, and gives them back as records in the same order.
 pub(super) struct ListReader {
     resource: Resource,
-    open: Batch,
+    current_batch: Batch,
     running: VecDeque<oneshot::Receiver<Objects>>,
 }
 
@@ -24,7 +26,7 @@ impl ListReader {
     pub(super) fn new(resource: Resource) -> Self {
         Self {
             resource,
-            open: Batch::default(),
+            current_batch: Batch::default(),
             running: VecDeque::new(),
         }
     }
@@ -35,25 +37,27 @@ impl ListReader {
             let cores = std::thread::available_parallelism().map_or(1, usize::from);
             cores.min(THREADS_MAX)
         });
-        self.open.push(object);
-        if self.open.is_oversized() {
+        self.current_batch.push(object);
+        if self.current_batch.is_oversized() {
             // Reading takes several times an object's size, so do not read many huge ones at once.
             return self.finish().await;
-        } else if !self.open.is_full() {
+        } else if !self.current_batch.is_full() {
             return Ok(Vec::new());
         }
         let oldest = match self.running.len() >= *THREADS {
             true => self.oldest().await?,
             false => Vec::new(),
         };
-        let (batch, resource) = (std::mem::take(&mut self.open), self.resource);
-        (self.running).push_back(task::blocking(move || batch.read(resource)));
+        let batch = std::mem::take(&mut self.current_batch);
+        let resource = self.resource;
+        self.running
+            .push_back(task::blocking(move || batch.read(resource)));
         Ok(oldest)
     }
 
     /// Returns the objects that are left. A short list needs no other thread.
     pub(super) async fn finish(&mut self) -> Objects {
-        let last = std::mem::take(&mut self.open).read(self.resource);
+        let last = std::mem::take(&mut self.current_batch).read(self.resource);
         let mut all = Vec::new();
         while !self.running.is_empty() {
             all.extend(self.oldest().await?);
@@ -64,7 +68,9 @@ impl ListReader {
 
     async fn oldest(&mut self) -> Objects {
         match self.running.pop_front() {
-            Some(read) => (read.await).map_err(|_| "the thread that reads the list has ended")?,
+            Some(read) => read
+                .await
+                .map_err(|_| "the thread that reads the list has ended")?,
             None => Ok(Vec::new()),
         }
     }
@@ -76,16 +82,18 @@ mod tests {
 
     /// The keys of `count` pods of 10 kB each, of which the one at `broken` is not valid.
     async fn keys(count: usize, broken: Option<usize>) -> Result<Vec<String>, String> {
-        let (mut reader, mut all) = (ListReader::new(Resource::Pod), Vec::new());
+        let mut reader = ListReader::new(Resource::Pod);
+        let mut all = Vec::new();
         for n in 0..count {
-            let (pad, colon) = (" ".repeat(10_000), if broken == Some(n) { "" } else { ":" });
+            let pad = " ".repeat(10_000);
+            let colon = if broken == Some(n) { "" } else { ":" };
             let pod = format!(r#"{{"metadata"{colon}{{"namespace":"n","name":"{n}"}}{pad}}}"#);
             all.extend(reader.push(pod.as_bytes()).await?);
             assert!(reader.running.len() <= THREADS_MAX);
         }
         all.extend(reader.finish().await?);
         Ok(Vec::from_iter(
-            all.iter().map(|one| one.record.key().to_owned()),
+            all.iter().map(|read| read.record.key().to_owned()),
         ))
     }
 

@@ -5,11 +5,11 @@
 //!
 //! Source: kubernetes.io/docs/reference/using-api/api-concepts.
 
-use super::client::{ApiClient, JSON, ListBody, silent};
+use super::client::{ApiClient, JSON, ListBody, idle_timeout_message};
 use super::list_reader::ListReader;
 use super::store::Store;
 use crate::objects::json::{Json, Parser};
-use crate::objects::read::{self, Read};
+use crate::objects::read::{self, ParsedObject};
 use crate::objects::record::{Record, Writer};
 use crate::objects::resource::Resource;
 use crate::objects::splitter::Splitter;
@@ -30,27 +30,31 @@ pub(crate) static FAILURES: Metric = Metric::counter(
 const PAGE_OBJECTS: &str = "500";
 const WATCH: (&str, &str) = ("watch", "true");
 /// What precedes each object of a streamed list.
-const ADDED: &[u8] = br#"{"type":"ADDED","object":"#;
-/// Over HTTP/2, where pings notice a dead connection, `timeoutSeconds` is this much for each watch
-/// that the process has, which bounds the rate of requests. Up to as much again is added at random,
-/// so that watches that began together do not end together.
+const ADDED_EVENT_PREFIX: &[u8] = br#"{"type":"ADDED","object":"#;
+/// Over HTTP/2, where pings detect a dead connection, a watch's `timeoutSeconds` is this value
+/// times the number of watches in the process, which bounds the rate of requests. Up to as much
+/// again is added at random, so that watches that began together do not end together.
 const SECONDS_PER_WATCH: u64 = 30;
-/// The bounds of that time, before the random part.
+/// The bounds of `timeoutSeconds` over HTTP/2, before the random part is added.
 const LONG_WATCH_SECONDS: Range<u64> = 300..3_600;
 /// The range of `timeoutSeconds` over HTTP/1.1, where only the end of a watch shows that the server
-/// is there. Bookmarks do not: a server sends none while a resource does not change.
+/// is alive. Bookmarks cannot show it, because a server sends none while a resource does not
+/// change.
 const SHORT_WATCH_SECONDS: Range<u64> = 35..45;
 /// How often a silent watch checks whether to end.
-const CHECK_PAUSE: Duration = Duration::from_secs(5);
-/// A watch of this age moves to the connections that new requests use, so that old ones close.
-const MOVABLE: Duration = Duration::from_secs(30);
-/// How long a Secret or ConfigMap that may not be watched is polled before a watch is tried again.
-/// The time grows with each refusal: a starting API server refuses all requests for a moment.
-const POLLING: Range<Duration> = Duration::from_secs(10)..Duration::from_secs(600);
-/// The first pause before one that is missing or unreadable is polled again. It then doubles.
+const IDLE_CHECK_INTERVAL: Duration = Duration::from_secs(5);
+/// A watch of at least this age is restarted on the connections that new requests use, so that
+/// retired connections can close.
+const RECONNECT_AGE_MIN: Duration = Duration::from_secs(30);
+/// How long a Secret or ConfigMap is polled after a watch was forbidden, before a watch is tried
+/// again. The time starts short and grows with each refusal, because a starting API server refuses
+/// all requests for a moment.
+const POLLING_PERIOD: Range<Duration> = Duration::from_secs(10)..Duration::from_secs(600);
+/// The first pause before a missing or unreadable Secret or ConfigMap is polled again. It then
+/// doubles.
 const POLL_PAUSE: Duration = Duration::from_secs(1);
 /// A watch that has lasted this long resets the backoff, even if it had no event.
-const STABLE: Duration = Duration::from_secs(10);
+const STABLE_WATCH_TIME: Duration = Duration::from_secs(10);
 /// The minimum time between the starts of two watches.
 const WATCH_PAUSE: Duration = Duration::from_secs(1);
 /// The size limit for one cache of Kubernetes objects (`Store`), if its configuration was submitted
@@ -71,7 +75,7 @@ pub(super) struct Reflector<'a> {
     /// Whether the last response came over HTTP/2.
     is_multiplexed: bool,
     /// How long the next [`Reflector::poll`] lasts.
-    polling: Duration,
+    polling_period: Duration,
     /// The size in bytes of the cached objects when the current request began, plus the size of all
     /// objects received since. Only tracked for configurations submitted through the scraping
     /// service's API.
@@ -79,7 +83,7 @@ pub(super) struct Reflector<'a> {
     has_warned_of_truncation: bool,
     failures: Arc<AtomicU64>,
     /// Whether the last watch was open, and then broke off.
-    was_cut: bool,
+    was_interrupted: bool,
     added: Arc<AtomicU64>,
     updated: Arc<AtomicU64>,
     deleted: Arc<AtomicU64>,
@@ -101,14 +105,15 @@ impl<'a> Reflector<'a> {
             backoff: Backoff::default(),
             version: "0".to_owned(),
             must_list: true,
-            // A Secret or ConfigMap is listed alone.
+            // A Secret or ConfigMap is requested by name, so its list has one item and needs no
+            // stream.
             may_stream: !store.query.resource.has_data(),
             is_multiplexed: false,
-            polling: POLLING.start,
+            polling_period: POLLING_PERIOD.start,
             stored_bytes: source.is_stored().then_some(0),
             has_warned_of_truncation: false,
             failures: source.counter(&FAILURES, &[]),
-            was_cut: false,
+            was_interrupted: false,
             added: events("add"),
             updated: events("update"),
             deleted: events("delete"),
@@ -136,7 +141,7 @@ impl<'a> Reflector<'a> {
                 true => ("list", self.list().await),
                 false => ("watch", self.watch().await),
             };
-            if !is_list && began.elapsed() >= STABLE {
+            if !is_list && began.elapsed() >= STABLE_WATCH_TIME {
                 self.backoff.reset();
             }
             let Err(error) = result else {
@@ -153,15 +158,15 @@ impl<'a> Reflector<'a> {
             self.must_list |= matches!(error.status, Some(403..=405));
             if self.store.query.resource.has_data() && error.status == Some(403) {
                 self.poll().await;
-                // The version is older than what was polled.
+                // Forget the resource version, which is older than the state that polling has read.
                 self.version.clear();
                 tokio::time::sleep(POLL_PAUSE).await;
                 continue;
             }
-            // Servers and proxies end watches in both ways as a matter of routine. If the server
+            // Servers and proxies routinely end watches with either of these errors. If the server
             // has really failed, the next request shows that.
-            let is_routine =
-                std::mem::take(&mut self.was_cut) || (!is_list && error.status == Some(410));
+            let is_routine = std::mem::take(&mut self.was_interrupted)
+                || (!is_list && error.status == Some(410));
             self.failures.fetch_add(u64::from(!is_routine), Relaxed);
             self.fail(verb, &error);
             self.backoff.wait(&error).await;
@@ -182,7 +187,8 @@ impl<'a> Reflector<'a> {
     }
 
     fn fail(&self, verb: &str, error: &Error) {
-        let (what, advice) = (self.store.query.resource.plural(), self.advice(error));
+        let what = self.store.query.resource.plural();
+        let advice = self.advice(error);
         self.store.lock().set_error(Some(Error {
             message: format!("cannot {verb} {what}: {error}{advice}"),
             ..error.clone()
@@ -199,12 +205,14 @@ impl<'a> Reflector<'a> {
         let query = &self.store.query;
         let name = query.fields.trim_start_matches("metadata.name=");
         let path = format!("{}/{name}", query.resource.path(&query.namespace));
-        let (began, mut pause, mut was_forbidden) = (Instant::now(), POLL_PAUSE, false);
-        let polling = self.polling;
-        self.polling = POLLING.end.min(polling * 4);
+        let began = Instant::now();
+        let mut pause = POLL_PAUSE;
+        let mut was_forbidden = false;
+        let polling = self.polling_period;
+        self.polling_period = POLLING_PERIOD.end.min(polling * 4);
         while began.elapsed() < polling {
             let records = match self.client.get(&path).await {
-                Ok(mut text) => self.parse(&mut text).map(|one| vec![one]),
+                Ok(mut text) => self.parse(&mut text).map(|record| vec![record]),
                 Err(error) if error.status == Some(404) => Ok(Vec::new()),
                 Err(error) => Err(error),
             };
@@ -224,7 +232,8 @@ impl<'a> Reflector<'a> {
                 }
             }
             // The pause is slept in steps, because a reload may shorten the interval.
-            let (read, longest) = (Instant::now(), if is_found { Duration::MAX } else { pause });
+            let read = Instant::now();
+            let longest = if is_found { Duration::MAX } else { pause };
             let is_due = || read.elapsed() >= longest.min(self.store.lock().poll_interval);
             while !is_due() && began.elapsed() < polling {
                 tokio::time::sleep(POLL_PAUSE).await;
@@ -257,14 +266,16 @@ impl<'a> Reflector<'a> {
             .open(
                 &query.resource.path(&query.namespace),
                 &[&selectors, parameters].concat(),
-                (accept, if self.must_list { "gzip" } else { "" }),
+                accept,
+                if self.must_list { "gzip" } else { "" },
             )
             .await?;
         self.is_multiplexed = response.is_multiplexed();
         Ok(response)
     }
 
-    /// Lists all objects through a watch, or else leaves this list and all later ones to `list`.
+    /// Lists all objects through a watch. If the server does not support that, this list and all
+    /// later ones are left to `list`.
     async fn stream_list(&mut self) -> Result<()> {
         let version = self.version.clone();
         let parameters = [
@@ -287,12 +298,13 @@ impl<'a> Reflector<'a> {
     }
 
     async fn read_stream(&mut self, mut body: ListBody) -> Result<()> {
-        let (mut splitter, mut records) = (Splitter::of_watch(), Vec::new());
+        let mut splitter = Splitter::of_watch();
+        let mut records = Vec::new();
         let mut reader = ListReader::new(self.store.query.resource);
         while let Some(chunk) = body.next().await? {
             let mut rest = &*chunk;
             while let Some(event) = splitter.next(&mut rest)? {
-                if let Some([object @ .., b'}']) = event.strip_prefix(ADDED) {
+                if let Some([object @ .., b'}']) = event.strip_prefix(ADDED_EVENT_PREFIX) {
                     self.admit_all(reader.push(object).await?, &mut records)?;
                     continue;
                 }
@@ -312,13 +324,15 @@ impl<'a> Reflector<'a> {
 
     fn end_list(&mut self, records: Vec<Arc<Record>>, version: String) {
         self.added.fetch_add(records.len() as u64, Relaxed);
-        (self.version, self.must_list) = (version, false);
+        self.version = version;
+        self.must_list = false;
         self.store.lock().replace(records);
     }
 
     /// Lists all objects, page by page. The store is updated only once the last page is complete.
     async fn list(&mut self) -> Result<()> {
-        let (mut records, mut token) = (Vec::new(), String::new());
+        let mut records = Vec::new();
+        let mut token = String::new();
         for _ in 0..PAGES_MAX {
             let version = if token.is_empty() {
                 self.version.clone()
@@ -375,7 +389,11 @@ impl<'a> Reflector<'a> {
         Ok(splitter.list_metadata()?)
     }
 
-    fn admit_all(&mut self, objects: Vec<Read>, records: &mut Vec<Arc<Record>>) -> Result<()> {
+    fn admit_all(
+        &mut self,
+        objects: Vec<ParsedObject>,
+        records: &mut Vec<Arc<Record>>,
+    ) -> Result<()> {
         for mut object in objects {
             self.writer.share_template(&mut object.record);
             records.push(self.admit(object)?);
@@ -393,7 +411,7 @@ impl<'a> Reflector<'a> {
     }
 
     /// Checks an object against the limits, and returns the record that the table may take.
-    fn admit(&mut self, object: Read) -> Result<Arc<Record>> {
+    fn admit(&mut self, object: ParsedObject) -> Result<Arc<Record>> {
         let record = object.record;
         if let Some(bytes) = &mut self.stored_bytes {
             *bytes += record.bytes();
@@ -420,7 +438,8 @@ impl<'a> Reflector<'a> {
         };
         let seconds =
             range.start + ahash::RandomState::new().hash_one(0) % (range.end - range.start);
-        let (version, timeout) = (self.version.clone(), seconds.to_string());
+        let version = self.version.clone();
+        let timeout = seconds.to_string();
         let parameters = [
             WATCH,
             ("allowWatchBookmarks", "true"),
@@ -429,27 +448,31 @@ impl<'a> Reflector<'a> {
         ];
         let mut response = self.open(&parameters).await?;
         self.store.lock().set_error(None);
-        self.polling = POLLING.start;
+        self.polling_period = POLLING_PERIOD.start;
         let mut splitter = Splitter::of_watch();
         let silence_max = Duration::from_secs(match self.is_multiplexed {
             true => seconds + 5,
             false => SHORT_WATCH_SECONDS.end + 5,
         });
         let mut heard = Instant::now();
-        while !(self.is_multiplexed && self.client.is_left_behind() && began.elapsed() >= MOVABLE) {
+        while !(self.is_multiplexed
+            && self.client.uses_retired_connections()
+            && began.elapsed() >= RECONNECT_AGE_MIN)
+        {
             tokio::task::yield_now().await;
-            let Ok(chunk) = tokio::time::timeout(CHECK_PAUSE, response.chunk()).await else {
+            let Ok(chunk) = tokio::time::timeout(IDLE_CHECK_INTERVAL, response.chunk()).await
+            else {
                 if heard.elapsed() >= silence_max {
-                    return Err(silent(silence_max).into());
+                    return Err(idle_timeout_message(silence_max).into());
                 }
                 continue;
             };
             // Proxies cut long watches when they are silent. If the server has really failed, the
             // next request shows that.
-            if chunk.is_err() && self.is_multiplexed && began.elapsed() >= STABLE {
+            if chunk.is_err() && self.is_multiplexed && began.elapsed() >= STABLE_WATCH_TIME {
                 break;
             }
-            self.was_cut = chunk.is_err();
+            self.was_interrupted = chunk.is_err();
             let Some(chunk) = chunk? else { break };
             heard = Instant::now();
             // List again after a bad event, because resuming the watch would fail at the same
@@ -490,13 +513,14 @@ impl<'a> Reflector<'a> {
             }
             "BOOKMARK" => {}
             "ERROR" => {
-                let (code, message) = (object.number("code"), object.str("message"));
+                let code = object.number("code");
+                let message = object.str("message");
                 return Err(Error {
                     status: code.try_into().ok(),
                     ..format!("the server sent error {code}: {message:.300}").into()
                 });
             }
-            _ => return Err("the answer is not a stream of watch events".into()),
+            _ => return Err("the response is not a stream of watch events".into()),
         }
         if let Some(version) = metadata.get("resourceVersion").as_str() {
             version.clone_into(&mut self.version);

@@ -16,10 +16,10 @@ use tokio::time::sleep;
 
 /// A `Store` is kept at least this long after its last subscriber is gone, so that a reload need
 /// not list the objects again.
-const LINGER: Duration = Duration::from_secs(5);
+const LINGER_TIME: Duration = Duration::from_secs(5);
 /// How long the cache of one namespace waits for a wider one that starts at the same time.
 const START_PAUSE: Duration = Duration::from_millis(50);
-/// How often it checks whether a wider one has come or gone.
+/// How often the cache of one namespace checks whether a wider cache has appeared or gone.
 const CHECK_PAUSE: Duration = Duration::from_secs(1);
 
 #[derive(Default)]
@@ -43,20 +43,22 @@ impl Registry {
 /// Subscribes to the cache of the objects that `query` selects. Starts listing and watching them
 /// unless another discovery source already does.
 pub(crate) fn subscribe(source: &Source, query: Query, changed: &Arc<Notify>) -> Subscription {
-    let (registry, key) = (source.shared::<Registry>(), (Access::of(source), query));
+    let registry = source.shared::<Registry>();
+    let key = (Access::of(source), query);
     let mut stores = lock(&registry.stores);
     if let Some(store) = stores.get(&key).and_then(Weak::upgrade) {
         return Subscription::new(store, changed);
     }
     let store = Arc::new(Store::new(key.1.clone()));
-    let (weak, fed) = (Arc::downgrade(&store), store.clone());
+    let weak = Arc::downgrade(&store);
+    let fed = store.clone();
     stores.retain(|_, store| store.strong_count() > 0);
     stores.insert(key, weak.clone());
     let source = source.detached();
     ringscrape_runtime::task::spawn(async move {
         tokio::select! {
             () = keep_current(&fed, &source) => {}
-            () = unused(weak) => {}
+            () = wait_until_unused(weak) => {}
         }
     });
     Subscription::new(store, changed)
@@ -64,7 +66,8 @@ pub(crate) fn subscribe(source: &Source, query: Query, changed: &Arc<Notify>) ->
 
 /// Updates `store` from a wider cache while there is one, and otherwise from the API server.
 async fn keep_current(store: &Arc<Store>, source: &Source) {
-    let (registry, query) = (source.shared::<Registry>(), &store.query);
+    let registry = source.shared::<Registry>();
+    let query = &store.query;
     let reflect = || Reflector::new(store, registry.client(source), source).run();
     // The caches of stored configurations have a size limit, which a wider one would reach first.
     if query.namespace.is_empty() || query.resource.has_data() || source.is_stored() {
@@ -89,28 +92,29 @@ async fn keep_current(store: &Arc<Store>, source: &Source) {
         let Some(followed) = followed else {
             tokio::select! {
                 () = reflect() => {}
-                () = until(|| find_wider().is_some_and(|wider| wider.lock().is_synced)) => {}
+                () = wait_until(|| find_wider().is_some_and(|wider| wider.lock().is_synced)) => {}
             }
             continue;
         };
-        until(|| find_wider().is_none_or(|wider| Arc::as_ptr(&wider) != followed.as_ptr())).await;
+        wait_until(|| find_wider().is_none_or(|wider| Arc::as_ptr(&wider) != followed.as_ptr()))
+            .await;
         if let Some(wider) = followed.upgrade() {
             wider.lock().remove_follower(store);
         }
     }
 }
 
-async fn until(condition: impl Fn() -> bool) {
+async fn wait_until(condition: impl Fn() -> bool) {
     while !condition() {
         sleep(CHECK_PAUSE).await;
     }
 }
 
 /// Completes when the object cache has had no subscribers at two consecutive checks.
-async fn unused(store: Weak<Store>) {
+async fn wait_until_unused(store: Weak<Store>) {
     let mut checks = 0;
     while checks < 2 {
-        sleep(LINGER).await;
+        sleep(LINGER_TIME).await;
         checks = if store.strong_count() > 1 {
             0
         } else {

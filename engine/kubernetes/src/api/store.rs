@@ -32,7 +32,7 @@ pub(crate) struct Contents {
     pub(crate) is_synced: bool,
     /// Why the cached objects may be out of date.
     error: Option<String>,
-    /// Whether that is for lack of permission.
+    /// Whether the error is a missing permission.
     is_forbidden: bool,
     /// For a Secret or ConfigMap that may not be watched: the time between two reads.
     pub(crate) poll_interval: Duration,
@@ -51,18 +51,22 @@ impl Contents {
         self.error.as_deref()
     }
 
-    /// Whether caches of single namespaces can rely on this one. Where all namespaces cannot be
-    /// listed, a single one may still be allowed.
+    /// Whether caches of single namespaces can rely on this one. If listing all namespaces is
+    /// forbidden, listing a single one may still be allowed.
     pub(super) fn can_be_followed(&self) -> bool {
         !self.is_forbidden && (self.is_synced || self.is_pending())
     }
 
     pub(super) fn add_follower(&mut self, store: &Arc<Store>) {
         let namespace = &store.query.namespace;
-        self.followers.retain(|_, one| one.strong_count() > 0);
-        (self.followers).insert(namespace.clone(), Arc::downgrade(store));
+        self.followers.retain(|_, store| store.strong_count() > 0);
+        self.followers
+            .insert(namespace.clone(), Arc::downgrade(store));
         if self.is_synced {
-            let records = self.table.iter().filter(|one| one.namespace() == namespace);
+            let records = self
+                .table
+                .iter()
+                .filter(|record| record.namespace() == namespace);
             let mut records: Vec<_> = records.collect();
             records.sort_unstable_by(|a, b| a.key().cmp(b.key()));
             let mut follower = store.lock();
@@ -125,13 +129,18 @@ impl Contents {
     }
 
     fn replace_with_copies(&mut self, records: &[&Arc<Record>]) {
-        let copies = records.iter().map(|one| self.table.adopt(one)).collect();
+        let copies = records
+            .iter()
+            .map(|record| self.table.adopt(record))
+            .collect();
         self.replace(copies);
     }
 
     pub(super) fn set_error(&mut self, error: Option<Error>) {
-        self.is_forbidden = error.as_ref().is_some_and(|one| one.status == Some(403));
-        self.show_error(error.map(|one| one.message));
+        self.is_forbidden = error
+            .as_ref()
+            .is_some_and(|error| error.status == Some(403));
+        self.show_error(error.map(|error| error.message));
         if self.can_be_followed() {
             for follower in self.followers.values().filter_map(Weak::upgrade) {
                 follower.lock().show_error(self.error.clone());
@@ -147,8 +156,9 @@ impl Contents {
     }
 
     fn notify(&mut self) {
-        self.subscribers.retain(|one| {
-            one.upgrade()
+        self.subscribers.retain(|notify| {
+            notify
+                .upgrade()
                 .inspect(|changed| changed.notify_one())
                 .is_some()
         });

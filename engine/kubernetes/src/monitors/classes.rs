@@ -1,7 +1,8 @@
 //! Implements `scrape_classes`: settings of the configuration file that objects take by name.
 //!
-//! They are merged with an object's own as the Prometheus Operator does it. Their files need not be
-//! in `allowed_files`, because an object can use them only in the place where the class has them.
+//! A class's settings are merged with an object's own as the Prometheus Operator does it. The
+//! class's files need not be in `allowed_files`, because an object can use them only under the keys
+//! where the class has them.
 
 use crate::scope::includes_namespace;
 use ringscrape_config::Config;
@@ -53,7 +54,7 @@ pub(super) const KEYS: &[Key] = &[
     key("fallback_scrape_protocol", Type::Text, "").doc("For objects without one."),
 ];
 
-/// A scrape class as keys of a job. The default has none.
+/// A scrape class, as the JSON keys that it adds to a job. The default class adds none.
 #[derive(Default)]
 pub(super) struct Class(Value);
 
@@ -74,16 +75,19 @@ pub(super) fn check(entry: &Check<'_>) {
         }
         let class = Class::of(class);
         let mut job = json!({"job_name": "class", "relabel_configs": class.target_rules()});
-        class.complete(&mut job);
+        class.apply_defaults(&mut job);
         let text = format!("{:#}", json!({"scrape_configs": [job]}));
         if let Err(error) = Config::parse(Path::new(""), &text, &|_| None) {
-            error.problems().iter().for_each(|one| refuse(&one.message));
+            error
+                .problems()
+                .iter()
+                .for_each(|problem| refuse(&problem.message));
         }
     }
 }
 
 /// Writes `settings` as JSON, without the keys that have their defaults.
-fn written(settings: &Settings, keys: &[Key]) -> Value {
+fn to_json(settings: &Settings, keys: &[Key]) -> Value {
     let mut entries = Map::new();
     for Key {
         name,
@@ -100,10 +104,10 @@ fn written(settings: &Settings, keys: &[Key]) -> Value {
             Type::Flag => true.into(),
             Type::Count => settings.count(name).into(),
             Type::Texts => settings.texts(name).into(),
-            Type::Map(inner) => written(settings.map(name), inner),
+            Type::Map(inner) => to_json(settings.map(name), inner),
             Type::List(inner) => {
                 let items = settings.list(name).iter();
-                items.map(|item| written(item, inner)).collect()
+                items.map(|item| to_json(item, inner)).collect()
             }
             _ => continue,
         };
@@ -114,7 +118,7 @@ fn written(settings: &Settings, keys: &[Key]) -> Value {
 
 impl Class {
     fn of(class: &Settings) -> Self {
-        Self(written(class, KEYS))
+        Self(to_json(class, KEYS))
     }
 
     /// The class of an object of `namespace` whose `scrapeClass` is `name`, which may be empty.
@@ -142,8 +146,8 @@ impl Class {
         &self.0["attach_metadata"]
     }
 
-    /// Adds to `job` the class's other settings, unless it has its own.
-    pub(super) fn complete(&self, job: &mut Value) {
+    /// Adds the class's remaining settings to `job`, except those that the job sets itself.
+    pub(super) fn apply_defaults(&self, job: &mut Value) {
         let lacks = |value: &Value, keys: &[&str]| keys.iter().all(|key| value.at(key).is_null());
         let mut whole = vec!["tls_config", "fallback_scrape_protocol"];
         if lacks(
@@ -192,7 +196,7 @@ mod tests {
             "metric_relabel_configs": ["class"],
         }));
         let mut empty = json!({});
-        class.complete(&mut empty);
+        class.apply_defaults(&mut empty);
         assert_eq!(empty, class.0);
         let mut job = json!({
             "tls_config": {"ca": "own"},
@@ -200,7 +204,7 @@ mod tests {
             "fallback_scrape_protocol": "own",
             "metric_relabel_configs": ["own"],
         });
-        class.complete(&mut job);
+        class.apply_defaults(&mut job);
         let expected = json!({
             "tls_config": {"ca": "own", "cert_file": "c", "key_file": "k"},
             "basic_auth": {"username": "own"},

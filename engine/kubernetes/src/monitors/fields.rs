@@ -27,7 +27,7 @@ impl From<String> for SpecError {
 /// Looks up a value by resource (Secret or ConfigMap), object name and key.
 pub(super) type Lookup<'a> = &'a mut dyn FnMut(Resource, &str, &str) -> Result<String, SpecError>;
 
-const RENAMED: &[(&str, &str)] = &[
+const RENAMED_FIELDS: &[(&str, &str)] = &[
     ("interval", "scrape_interval"),
     ("path", "metrics_path"),
     ("relabelings", "relabel_configs"),
@@ -46,7 +46,7 @@ const RENAMED: &[(&str, &str)] = &[
 
 /// Fields that are copied unchanged, either because their keys are user-defined or because the
 /// module `jobs` reads them directly.
-const VERBATIM: &[&str] = &[
+const VERBATIM_FIELDS: &[&str] = &[
     "labels",
     "params",
     "endpointParams",
@@ -58,7 +58,7 @@ const VERBATIM: &[&str] = &[
 
 /// The only fields in which references to Secrets and ConfigMaps are resolved, so that a secret
 /// cannot end up in a label or a URL.
-const TAKING_REFERENCES: &[&str] = &[
+const FIELDS_WITH_REFERENCES: &[&str] = &[
     "accessKey",
     "applicationCredentialSecret",
     "applicationSecret",
@@ -78,7 +78,7 @@ const TAKING_REFERENCES: &[&str] = &[
 
 /// Converts the value of `field`. Returns null if the value is not set.
 pub(super) fn convert(field: &str, value: &Value, lookup: Lookup<'_>) -> Result<Value, SpecError> {
-    if VERBATIM.contains(&field) {
+    if VERBATIM_FIELDS.contains(&field) {
         return Ok(value.clone());
     }
     if value.is_null() || value == "" || value.as_array().is_some_and(Vec::is_empty) {
@@ -96,7 +96,7 @@ pub(super) fn convert(field: &str, value: &Value, lookup: Lookup<'_>) -> Result<
                 (Resource::Secret, &value["secret"]),
                 (Resource::ConfigMap, &value["configMap"]),
             ] {
-                if TAKING_REFERENCES.contains(&field)
+                if FIELDS_WITH_REFERENCES.contains(&field)
                     && let Some(key) = reference["key"].as_str()
                 {
                     return match reference.text("name").as_str() {
@@ -145,12 +145,16 @@ fn convert_text(field: &str, text: &str) -> String {
 /// Parses a Kubernetes quantity with a suffix, such as `1100m` or `2Ki`.
 fn quantity(text: &str) -> Option<f64> {
     let (number, suffix) = text.split_at(text.find(char::is_alphabetic)?);
-    let position = |suffixes: &[&str]| suffixes.iter().position(|one| *one == suffix);
+    let position = |suffixes: &[&str]| {
+        suffixes
+            .iter()
+            .position(|other_suffix| *other_suffix == suffix)
+    };
     if let Some(index) = position(&["Ki", "Mi", "Gi", "Ti", "Pi", "Ei"]) {
         return Some(number.parse::<f64>().ok()? * 1024_f64.powi(index as i32 + 1));
     }
     let index = position(&["n", "u", "m", "", "k", "M", "G", "T", "P", "E"])?;
-    // Multiplying would round twice.
+    // Parse with an exponent, because multiplying afterwards would round twice.
     format!("{number}e{}", 3 * index as i32 - 9).parse().ok()
 }
 
@@ -158,12 +162,13 @@ fn key_of(field: &str) -> String {
     if let Some(kind) = field.strip_suffix("SDConfigs") {
         return format!("{}_sd_configs", kind.to_lowercase());
     }
-    let renamed = RENAMED.iter().find(|(name, _)| *name == field);
+    let renamed = RENAMED_FIELDS.iter().find(|(name, _)| *name == field);
     renamed.map_or_else(|| snake_case(field), |(_, key)| (*key).to_owned())
 }
 
 fn snake_case(name: &str) -> String {
-    let (mut snake, mut follows_lower) = (String::new(), false);
+    let mut snake = String::new();
+    let mut follows_lower = false;
     for character in name.chars() {
         if character.is_ascii_uppercase() && follows_lower {
             snake.push('_');

@@ -1,8 +1,8 @@
 //! Decides which of this process's files an object may name (`allowed_files`).
 //!
-//! Paths are compared as text, so a file has only the spelling that the configuration lists, and
-//! `..` leads nowhere. Symbolic links are followed when the file is read: Kubernetes mounts tokens
-//! and Secrets through them, and objects cannot create any.
+//! Paths are compared as text, so a file is allowed only in the spelling that the configuration
+//! lists, and `..` cannot escape. Symbolic links are followed when the file is read: Kubernetes
+//! mounts tokens and Secrets through them, and objects cannot create any.
 
 use crate::scope::includes_namespace;
 use ringscrape_discovery::prelude::*;
@@ -13,9 +13,9 @@ pub(super) const KEYS: &[Key] = &[
     key("namespaces", Type::Texts, "").doc("Only for objects of these namespaces."),
 ];
 
-/// Where a job's HTTP client may name a file, with the field of an object that leads there. The
-/// configuration's parser refuses files anywhere else.
-const PLACES: [(&str, &str); 5] = [
+/// The keys at which a job's HTTP client may name a file, each with the corresponding field of a
+/// Kubernetes object. The configuration parser refuses files anywhere else.
+const FILE_KEYS: [(&str, &str); 5] = [
     ("bearer_token_file", "bearerTokenFile"),
     ("authorization.credentials_file", "credentialsFile"),
     ("tls_config.ca_file", "caFile"),
@@ -31,7 +31,9 @@ pub(super) fn check(entry: &Check<'_>) {
         let path = item.text("path");
         let plain = path.strip_suffix("/*").unwrap_or(path);
         let is_step = |step: &str| !matches!(step, "" | "." | "..") && !step.contains(WILDCARDS);
-        let is_valid = (plain.strip_prefix('/')).is_some_and(|rest| rest.split('/').all(is_step));
+        let is_valid = plain
+            .strip_prefix('/')
+            .is_some_and(|rest| rest.split('/').all(is_step));
         if !path.is_empty() && !is_valid {
             let message = format!(
                 "`allowed_files`: {path:?} must be an absolute path without `.` and `..`; the only \
@@ -42,9 +44,9 @@ pub(super) fn check(entry: &Check<'_>) {
     }
 }
 
-/// The files that the HTTP client of `job` names, each after the key that names it.
-pub(super) fn named_by(job: &Value) -> Vec<(String, String)> {
-    let named = PLACES.iter().filter_map(|(place, _)| {
+/// The files that the HTTP client of `job` uses, as pairs of a key and a path.
+pub(super) fn client_files(job: &Value) -> Vec<(String, String)> {
+    let named = FILE_KEYS.iter().filter_map(|(place, _)| {
         let key = place.rsplit('.').next()?;
         Some((key.to_owned(), job.at(place).as_str()?.to_owned()))
     });
@@ -52,19 +54,21 @@ pub(super) fn named_by(job: &Value) -> Vec<(String, String)> {
 }
 
 /// Fails unless an object of `namespace` may name all files of the HTTP client of `job`.
-pub(super) fn permit_client(
+pub(super) fn check_client_files(
     settings: &Settings,
     namespace: &str,
     job: &Value,
 ) -> Result<(), String> {
-    PLACES.iter().try_for_each(|(place, field)| {
+    FILE_KEYS.iter().try_for_each(|(place, field)| {
         let path = job.at(place).as_str();
-        path.map_or(Ok(()), |path| permit(settings, namespace, field, path))
+        path.map_or(Ok(()), |path| {
+            check_allowed(settings, namespace, field, path)
+        })
     })
 }
 
 /// Fails unless an object of `namespace` may name `path`, which it has in `field`.
-pub(super) fn permit(
+pub(super) fn check_allowed(
     settings: &Settings,
     namespace: &str,
     field: &str,

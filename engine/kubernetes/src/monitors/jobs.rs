@@ -15,7 +15,7 @@ const COPIED_BYTES_MAX: usize = 1 << 20;
 
 /// Builds the jobs of `object`. `spec` is the output of `fields::convert`; `default_role` is the
 /// discovery role for ServiceMonitors that set none.
-pub(super) fn of(
+pub(super) fn build_jobs(
     object: &Record,
     mut spec: Map<String, Value>,
     class: &Class,
@@ -82,7 +82,7 @@ struct Job<'a> {
     rules: Vec<Value>,
 }
 
-fn meta(name: &str) -> String {
+fn meta_label(name: &str) -> String {
     format!("__meta_kubernetes_{name}")
 }
 
@@ -102,14 +102,15 @@ impl Job<'_> {
         self.discover(role, "service")?;
         let port = self.keep_port(&format!("{prefix}_port_name"));
         let reference =
-            ["kind", "name"].map(|part| meta(&format!("{prefix}_address_target_{part}")));
+            ["kind", "name"].map(|part| meta_label(&format!("{prefix}_address_target_{part}")));
         self.replace(&reference, "Node;(.*)", "node", "$1");
         self.replace(&reference, "Pod;(.*)", "pod", "$1");
-        self.rules.push(copy(&meta("service_name"), "service"));
+        self.rules
+            .push(copy(&meta_label("service_name"), "service"));
         self.copy_pod_names();
         self.copy_labels("target_labels", "service");
         self.copy_labels("pod_target_labels", "pod");
-        self.rules.push(copy(&meta("service_name"), "job"));
+        self.rules.push(copy(&meta_label("service_name"), "job"));
         self.copy_job_label("service");
         self.set("endpoint", &port);
         Ok(())
@@ -138,7 +139,7 @@ impl Job<'_> {
         let mut params: Value = listed
             .items("")
             .iter()
-            .map(|one| (one.text("name"), one["values"].clone()))
+            .map(|item| (item.text("name"), item["values"].clone()))
             .collect();
         if !module.is_null() {
             params["module"] = json!([module]);
@@ -161,13 +162,14 @@ impl Job<'_> {
             );
             self.discover("ingress", "ingress")?;
             let url = [
-                meta("ingress_scheme"),
+                meta_label("ingress_scheme"),
                 "__address__".into(),
-                meta("ingress_path"),
+                meta_label("ingress_path"),
             ];
             self.replace(&url, "(.+);(.+);(.+)", "__param_target", "${1}://${2}${3}");
-            self.rules.push(copy(&meta("namespace"), "namespace"));
-            self.rules.push(copy(&meta("ingress_name"), "ingress"));
+            self.rules.push(copy(&meta_label("namespace"), "namespace"));
+            self.rules
+                .push(copy(&meta_label("ingress_name"), "ingress"));
             self.rules
                 .push(copy("__address__", "__tmp_ingress_address"));
         }
@@ -192,14 +194,15 @@ impl Job<'_> {
             .insert("kubernetes_sd_configs".into(), json!([source]));
         let mut require = |action, key: &str, values: &str| {
             let labels = ["label", "labelpresent"]
-                .map(|kind| meta(&format!("{selected}_{kind}_{}", sanitize(key))));
+                .map(|kind| meta_label(&format!("{selected}_{kind}_{}", sanitize(key))));
             self.filter(action, &labels, &format!("({values});true"));
         };
         for (key, value) in selector.entries("matchLabels") {
             require("keep", key, &value.text(""));
         }
         for expression in selector.items("matchExpressions") {
-            let (key, values) = (expression.text("key"), expression.texts("values").join("|"));
+            let key = expression.text("key");
+            let values = expression.texts("values").join("|");
             match expression.text("operator").as_str() {
                 "In" => require("keep", &key, &values),
                 "NotIn" => require("drop", &key, &values),
@@ -234,10 +237,10 @@ impl Job<'_> {
             .into_iter()
             .find(|(_, port)| !port.is_null() && **port != 0)
         {
-            self.filter("keep", &[meta(label)], &port.text(""));
+            self.filter("keep", &[meta_label(label)], &port.text(""));
         }
         if self.take("filter_running") != false {
-            self.filter("drop", &[meta("pod_phase")], "Failed|Succeeded");
+            self.filter("drop", &[meta_label("pod_phase")], "Failed|Succeeded");
         }
         if name.is_null() {
             target.text("")
@@ -247,27 +250,30 @@ impl Job<'_> {
     }
 
     fn copy_pod_names(&mut self) {
-        self.rules.push(copy(&meta("namespace"), "namespace"));
-        self.rules.push(copy(&meta("pod_name"), "pod"));
+        self.rules.push(copy(&meta_label("namespace"), "namespace"));
+        self.rules.push(copy(&meta_label("pod_name"), "pod"));
         self.rules
-            .push(copy(&meta("pod_container_name"), "container"));
+            .push(copy(&meta_label("pod_container_name"), "container"));
     }
 
-    fn copy_labels(&mut self, key: &str, of: &str) {
+    fn copy_labels(&mut self, key: &str, build_jobs: &str) {
         for label in self.take(key).texts("") {
-            self.copy_label(of, &label, &sanitize(&label));
+            self.copy_label(build_jobs, &label, &sanitize(&label));
         }
     }
 
-    fn copy_job_label(&mut self, of: &str) {
+    fn copy_job_label(&mut self, build_jobs: &str) {
         if let Some(label) = self.take("job_label").as_str() {
-            self.copy_label(of, label, "job");
+            self.copy_label(build_jobs, label, "job");
         }
     }
 
-    fn copy_label(&mut self, of: &str, label: &str, to: &str) {
+    fn copy_label(&mut self, build_jobs: &str, label: &str, to: &str) {
         self.replace(
-            &[meta(&format!("{of}_label_{}", sanitize(label)))],
+            &[meta_label(&format!(
+                "{build_jobs}_label_{}",
+                sanitize(label)
+            ))],
             "(.+)",
             to,
             "$1",

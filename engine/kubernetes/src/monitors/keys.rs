@@ -7,14 +7,14 @@ use crate::selector::{LABEL_EXAMPLE, is_label_selector, is_name};
 use ringscrape_discovery::prelude::*;
 use std::collections::BTreeSet;
 
-const OWN: &[Key] = &[
+const MONITOR_KEYS: &[Key] = &[
     key("enabled", Type::Flag, "true").doc("Whether objects are read."),
     key("kinds", Type::Texts, "")
         .doc("Only some of `ServiceMonitor`, `PodMonitor`, `Probe` and `ScrapeConfig`."),
     key("label_selector", Type::Text, "").doc("Only objects that this label selector matches."),
     key("namespace_selector", Type::Text, "")
         .doc("Only objects in the namespaces that this label selector matches."),
-    key("kind_selectors", Type::List(OF_KIND), "")
+    key("kind_selectors", Type::List(PER_KIND_KEYS), "")
         .doc("Other values of `label_selector` and `namespaces` for single kinds."),
     key(
         "service_discovery_role",
@@ -32,11 +32,11 @@ const OWN: &[Key] = &[
     ),
     key("scrape_classes", Type::List(classes::KEYS), "")
         .doc("Settings that an object takes by naming them in `scrapeClass`."),
-    key("yielding_jobs", Type::List(YIELDING), "")
+    key("yielding_jobs", Type::List(YIELDING_JOB_KEYS), "")
         .doc("Jobs that leave out a target while an object's job has the same one."),
 ];
 
-const OF_KIND: &[Key] = &[
+const PER_KIND_KEYS: &[Key] = &[
     key(
         "kind",
         Type::Choice(&["ServiceMonitor", "PodMonitor", "Probe", "ScrapeConfig"]),
@@ -47,7 +47,7 @@ const OF_KIND: &[Key] = &[
     key("namespaces", Type::Texts, "").doc("If set, where to look for this kind."),
 ];
 
-const YIELDING: &[Key] = &[
+const YIELDING_JOB_KEYS: &[Key] = &[
     key("job", Type::Text, REQUIRED).doc("The name of the job."),
     key("namespaces", Type::Texts, "").doc("It yields only to the objects of these namespaces."),
 ];
@@ -56,14 +56,15 @@ pub(crate) const SCHEMA: Schema = Schema {
     name: ringscrape_config::sd::MONITORS,
     about: "A key at the top of the file: jobs from the Prometheus Operator's objects; see \
             [Kubernetes](kubernetes.md).",
-    keys: &[OWN, limits::KEYS, COMMON],
+    keys: &[MONITOR_KEYS, limits::KEYS, COMMON],
     http: Http::All,
     check,
 };
 
 /// The kinds of objects that are read.
 pub(super) fn kinds(settings: &Settings) -> Vec<Resource> {
-    let (names, mut kinds) = (settings.texts("kinds"), Resource::MONITORS.to_vec());
+    let names = settings.texts("kinds");
+    let mut kinds = Resource::MONITORS.to_vec();
     kinds.retain(|kind| {
         names.is_empty()
             || names
@@ -85,11 +86,11 @@ pub(super) fn selection<'a>(
     namespaces: &'a [String],
 ) -> (&'a str, BTreeSet<&'a String>) {
     let mut all = settings.list("kind_selectors").iter();
-    let own = all.find(|own| own.text("kind").eq_ignore_ascii_case(kind.name()));
+    let own = all.find(|settings| settings.text("kind").eq_ignore_ascii_case(kind.name()));
     let labels = own
-        .filter(|own| own.has("label_selector"))
+        .filter(|settings| settings.has("label_selector"))
         .unwrap_or(settings);
-    let names = own.map(|own| own.texts("namespaces"));
+    let names = own.map(|settings| settings.texts("namespaces"));
     let names = names
         .filter(|names| !names.is_empty())
         .unwrap_or(namespaces);
@@ -120,10 +121,8 @@ fn check(entry: &Check<'_>) {
     }
     for key in ["allowed_files", "scrape_classes", "kind_selectors"] {
         for (index, item) in entry.list(key).iter().enumerate() {
-            let (path, names) = (
-                format!("{key}.{index}.namespaces"),
-                item.texts("namespaces"),
-            );
+            let path = format!("{key}.{index}.namespaces");
+            let names = item.texts("namespaces");
             // Otherwise a template that finds no namespace would allow all of them.
             if names.is_empty() && entry.is_present(&path) {
                 let message = "`namespaces` is empty: name some, or leave it out to allow all";

@@ -26,7 +26,7 @@ use tokio::time::{Instant, sleep_until};
 use translator::Translator;
 
 /// How long changes to the Prometheus Operator's objects are batched before the jobs are rebuilt.
-const PAUSE: Duration = Duration::from_millis(500);
+const BATCH_DELAY: Duration = Duration::from_millis(500);
 
 /// Passes the global defaults from the control loop to the `kubernetes_monitors` task, and the
 /// generated jobs back.
@@ -71,14 +71,14 @@ impl MonitorJobs {
     }
 }
 
-/// Reads the objects of `kubernetes_monitors` once, waiting at most `patience`. Returns their jobs,
+/// Reads the objects of `kubernetes_monitors` once, waiting at most `timeout`. Returns their jobs,
 /// and a status with the state of each object.
 ///
 /// # Errors
 /// Fails if a tokio runtime cannot be created.
 pub fn read_monitors_once(
     config: &Config,
-    patience: Duration,
+    timeout: Duration,
 ) -> std::io::Result<(Vec<Arc<ScrapeConfig>>, Status)> {
     let runtime = tokio::runtime::Builder::new_current_thread()
         .enable_all()
@@ -90,7 +90,7 @@ pub fn read_monitors_once(
         shared.configure(config);
         if let Some(job) = &config.kubernetes_monitors {
             discovery.apply(std::slice::from_ref(job));
-            let _ = tokio::time::timeout(patience, shared.changed()).await;
+            let _ = tokio::time::timeout(timeout, shared.changed()).await;
         }
         (
             shared.configure(config).unwrap_or_default(),
@@ -102,18 +102,23 @@ pub fn read_monitors_once(
 }
 
 pub(crate) async fn run(source: Source) {
-    let (shared, changed) = (source.shared::<MonitorJobs>(), Arc::new(Notify::new()));
+    let shared = source.shared::<MonitorJobs>();
+    let changed = Arc::new(Notify::new());
     let mut objects = Objects::subscribe(&source, &changed).await;
     let mut translator = Translator::new(&source, &changed);
     let mut configured = shared.defaults.subscribe();
     let mut has_published = false;
     loop {
-        let (defaults, mut expires) = (configured.borrow_and_update().clone(), None);
+        let defaults = configured.borrow_and_update().clone();
+        let mut expires = None;
         if let (Some(objects), Some(defaults)) = (objects.all(&source), defaults) {
             let round = translator.translate(objects, Arc::new(defaults)).await;
-            // The first jobs replace those from before a reload, and tell a starting node that it
-            // knows its targets, so none may be missing.
-            has_published |= (round.statuses.iter()).all(|one| one.state != MonitorState::Waiting);
+            // The first published list must be complete, because it replaces the jobs from before a
+            // reload and tells a starting node that it knows its targets.
+            has_published |= round
+                .statuses
+                .iter()
+                .all(|status| status.state != MonitorState::Waiting);
             source.publish_monitors(round.statuses);
             if has_published {
                 source.publish(Vec::new());
@@ -121,7 +126,7 @@ pub(crate) async fn run(source: Source) {
             }
             expires = round.expires;
         }
-        tokio::time::sleep(PAUSE).await;
+        tokio::time::sleep(BATCH_DELAY).await;
         tokio::select! {
             () = changed.notified() => {}
             _ = configured.changed() => {}
@@ -154,7 +159,8 @@ impl Objects {
             let (selector, names) = keys::selection(source, kind, &scope.namespaces);
             monitors.extend(names.iter().map(|name| subscribe(kind, name, selector)));
         }
-        let namespaces = (source.has("namespace_selector"))
+        let namespaces = source
+            .has("namespace_selector")
             .then(|| subscribe(Resource::Namespace, "", source.text("namespace_selector")));
         Self {
             monitors,
@@ -169,18 +175,31 @@ impl Objects {
         for subscription in self.monitors.iter_mut().chain(&mut self.namespaces) {
             subscription.report(source);
         }
-        let namespaces = self.namespaces.as_ref().map(|one| one.store.lock());
+        let namespaces = self
+            .namespaces
+            .as_ref()
+            .map(|subscription| subscription.store.lock());
         let is_selected = |object: &Record| {
             let key = format!("/{}", object.namespace());
-            (namespaces.as_ref()).is_none_or(|selected| selected.table.get(&key).is_some())
+            namespaces
+                .as_ref()
+                .is_none_or(|selected| selected.table.get(&key).is_some())
         };
-        let mut is_pending = namespaces.as_ref().is_some_and(|one| !one.is_synced);
-        let (mut objects, mut has_list) = (Vec::new(), false);
+        let mut is_pending = namespaces
+            .as_ref()
+            .is_some_and(|contents| !contents.is_synced);
+        let mut objects = Vec::new();
+        let mut has_list = false;
         for subscription in &self.monitors {
             let contents = subscription.store.lock();
             is_pending |= contents.is_pending();
             has_list |= contents.is_synced;
-            objects.extend((contents.table.iter()).map(|one| (one.clone(), is_selected(one))));
+            objects.extend(
+                contents
+                    .table
+                    .iter()
+                    .map(|record| (record.clone(), is_selected(record))),
+            );
         }
         (has_list && !is_pending).then_some(objects)
     }

@@ -19,23 +19,23 @@ use tokio::time::Instant;
 /// The most bytes that the references of one object may stand for.
 const INSERTED_BYTES_MAX: usize = 32 << 20;
 /// The most Secrets and ConfigMaps that one object may refer to, since each needs a watch.
-const REFERRED_MAX: usize = 500;
+const REFERENCED_OBJECTS_MAX: usize = 500;
 
 pub(super) struct Secrets {
     source: Source,
     changed: Arc<Notify>,
-    watched: AHashMap<Query, Watched>,
+    watched: AHashMap<Query, WatchedSecret>,
 }
 
 /// A `spec` whose references are resolved.
-pub(super) struct Resolved {
+pub(super) struct ResolvedSpec {
     pub(super) spec: Value,
     /// Why a value in it may be out of date.
-    pub(super) doubt: Option<String>,
+    pub(super) stale_reason: Option<String>,
 }
 
 /// One Secret or ConfigMap.
-struct Watched {
+struct WatchedSecret {
     subscription: Subscription,
     /// The last version that was read, and its decoded values.
     last: Option<(Arc<Record>, BTreeMap<String, String>)>,
@@ -65,13 +65,18 @@ impl Secrets {
     }
 
     /// Watches the Secrets and ConfigMaps that `spec` refers to, and applies [`fields::convert`].
-    pub(super) fn resolve(&mut self, namespace: &str, spec: &Value) -> Result<Resolved, SpecError> {
+    pub(super) fn resolve(
+        &mut self,
+        namespace: &str,
+        spec: &Value,
+    ) -> Result<ResolvedSpec, SpecError> {
         let mut referred = AHashSet::new();
         fields::convert("", spec, &mut |resource, name, _| {
             referred.insert(query(resource, namespace, name));
-            if referred.len() > REFERRED_MAX {
-                let reason =
-                    format!("it refers to more than {REFERRED_MAX} Secrets and ConfigMaps");
+            if referred.len() > REFERENCED_OBJECTS_MAX {
+                let reason = format!(
+                    "it refers to more than {REFERENCED_OBJECTS_MAX} Secrets and ConfigMaps"
+                );
                 return Err(reason.into());
             }
             is_name(name)
@@ -81,11 +86,12 @@ impl Secrets {
         for query in referred {
             self.refresh(query);
         }
-        let (mut bytes, mut doubt) = (0, None);
+        let mut bytes = 0;
+        let mut stale_reason = None;
         let spec = fields::convert("", spec, &mut |resource, name, key| {
             let what = format!("{namespace}/{}/{name}", resource.plural());
             let watched = &self.watched[&query(resource, namespace, name)];
-            let Some(value) = watched.values(&what, &mut doubt)?.get(key) else {
+            let Some(value) = watched.values(&what, &mut stale_reason)?.get(key) else {
                 return Err(format!("{what} has no key {key:?}").into());
             };
             bytes += value.len();
@@ -97,7 +103,7 @@ impl Secrets {
                 false => Ok(value.clone()),
             }
         })?;
-        Ok(Resolved { spec, doubt })
+        Ok(ResolvedSpec { spec, stale_reason })
     }
 
     fn refresh(&mut self, query: Query) {
@@ -105,7 +111,7 @@ impl Secrets {
         let watched = self.watched.entry(query).or_insert_with_key(|query| {
             let subscription = registry::subscribe(&self.source, query.clone(), &self.changed);
             subscription.store.lock().poll_interval = interval;
-            Watched {
+            WatchedSecret {
                 subscription,
                 last: None,
                 kept_until: None,
@@ -135,7 +141,8 @@ impl Secrets {
             (None, Some(_)) => {
                 let now = Instant::now();
                 if *watched.kept_until.get_or_insert(now + interval) <= now {
-                    (watched.last, watched.kept_until) = (None, None);
+                    watched.last = None;
+                    watched.kept_until = None;
                 }
             }
             (None, None) => {}
@@ -147,24 +154,29 @@ impl Secrets {
     pub(super) fn end_round(&mut self) -> Option<Instant> {
         self.watched
             .retain(|_, watched| std::mem::take(&mut watched.is_used));
-        self.watched.values().filter_map(|one| one.kept_until).min()
+        self.watched
+            .values()
+            .filter_map(|watched| watched.kept_until)
+            .min()
     }
 }
 
-impl Watched {
-    /// The last values that were read. Sets `doubt` if they may be out of date. `what` names the
-    /// Secret or ConfigMap in messages.
+impl WatchedSecret {
+    /// The last values that were read. Sets `stale_reason` if they may be out of date. `what` names
+    /// the Secret or ConfigMap in messages.
     fn values(
         &self,
         what: &str,
-        doubt: &mut Option<String>,
+        stale_reason: &mut Option<String>,
     ) -> Result<&BTreeMap<String, String>, SpecError> {
         let contents = self.subscription.store.lock();
-        let error = (contents.error()).map(|error| format!("{what} cannot be read: {error}"));
+        let error = contents
+            .error()
+            .map(|error| format!("{what} cannot be read: {error}"));
         match (&self.last, error) {
             (Some((_, values)), error) => {
                 let deleted = self.kept_until.map(|_| format!("{what} has been deleted"));
-                *doubt = doubt.take().or(error).or(deleted);
+                *stale_reason = stale_reason.take().or(error).or(deleted);
                 Ok(values)
             }
             (None, Some(error)) => Err(SpecError::Unavailable(error)),

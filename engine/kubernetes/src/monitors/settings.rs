@@ -33,7 +33,9 @@ pub(super) fn read(
             "it has more than {ENTRIES_MAX} `kubernetesSDConfigs`"
         ));
     }
-    let namespaces = entries.iter().flat_map(|one| one.items("namespaces.names"));
+    let namespaces = entries
+        .iter()
+        .flat_map(|entry| entry.items("namespaces.names"));
     if namespaces.count() > NAMESPACES_MAX {
         return Err(format!(
             "it names more than {NAMESPACES_MAX} namespaces: select all namespaces instead"
@@ -51,9 +53,9 @@ pub(super) fn read(
         .partition(only_selects);
     job["kubernetes_sd_configs"] = others.into();
     let file_entries = job["file_sd_configs"].take();
-    files::permit_client(source, namespace, &job)?;
-    class.complete(&mut job);
-    let allowed_files = files::named_by(&job);
+    files::check_client_files(source, namespace, &job)?;
+    class.apply_defaults(&mut job);
+    let allowed_files = files::client_files(&job);
     let read = read_monitor(&file_with(job), defaults, allowed_files)
         .map_err(|problems| messages(&problems))?;
     let mut job = ScrapeConfig::clone(&read.scrape_configs[0]);
@@ -61,7 +63,7 @@ pub(super) fn read(
     if !file_entries.is_null() {
         job.file_sd_configs = read_unrestricted("file_sd_configs", file_entries)?.file_sd_configs;
         for path in job.file_sd_configs.iter().flat_map(|entry| &entry.files) {
-            files::permit(source, namespace, "fileSDConfigs", &path.to_string_lossy())?;
+            files::check_allowed(source, namespace, "fileSDConfigs", &path.to_string_lossy())?;
         }
     }
     let networks = Some(Arc::new(Networks::AllButLinkLocal));
@@ -102,7 +104,10 @@ fn file_with(job: Value) -> String {
 
 /// Joins the problems into one message, without line numbers: those refer to generated text.
 fn messages(problems: &[Problem]) -> String {
-    let messages: Vec<&str> = problems.iter().map(|one| one.message.as_str()).collect();
+    let messages: Vec<&str> = problems
+        .iter()
+        .map(|problem| problem.message.as_str())
+        .collect();
     messages
         .join("; ")
         .replace("stored configurations", "objects")

@@ -3,7 +3,7 @@
 
 use super::classes::Class;
 use super::fields::SpecError;
-use super::secrets::{Resolved, Secrets};
+use super::secrets::{ResolvedSpec, Secrets};
 use super::{jobs, settings};
 use crate::objects::field::Field;
 use crate::objects::record::Record;
@@ -16,7 +16,7 @@ use std::collections::BTreeMap;
 use tokio::sync::Notify;
 use tokio::time::Instant;
 
-/// A reason can quote the object, which may have a megabyte.
+/// The maximum length of a reason. It can quote the object, which may be a megabyte in size.
 const REASON_BYTES_MAX: usize = 2_000;
 
 type Jobs = Vec<Arc<ScrapeConfig>>;
@@ -25,24 +25,25 @@ pub(super) struct Translator {
     source: Source,
     secrets: Secrets,
     /// The translated objects, keyed by `kind/namespace/name`.
-    objects: BTreeMap<String, Translated>,
+    objects: BTreeMap<String, TranslatedObject>,
 }
 
 /// What is known of one object.
 #[derive(Default)]
-struct Translated {
-    /// The `spec` with its secrets resolved and the defaults that `jobs` were built from.
+struct TranslatedObject {
+    /// The inputs from which `jobs` were built: the `spec` with its secrets resolved, and the
+    /// defaults.
     input: Option<(Value, Arc<Global>)>,
     jobs: Jobs,
     /// Why `input` gives no jobs.
     refusal: Option<String>,
-    /// The problem that the source's status has for the object.
+    /// The problem that was last reported for the object in the source's status.
     reported: Option<String>,
 }
 
 /// The result of translating all objects.
 #[derive(Default)]
-pub(super) struct Round {
+pub(super) struct TranslationRound {
     pub(super) jobs: Jobs,
     pub(super) statuses: Vec<MonitorStatus>,
     /// When to translate again even if nothing changes.
@@ -64,8 +65,9 @@ impl Translator {
         &mut self,
         objects: Vec<(Arc<Record>, bool)>,
         defaults: Arc<Global>,
-    ) -> Round {
-        let (mut before, mut round) = (std::mem::take(&mut self.objects), Round::default());
+    ) -> TranslationRound {
+        let mut before = std::mem::take(&mut self.objects);
+        let mut round = TranslationRound::default();
         for (object, is_selected) in objects {
             let name = format!("{}/{}", object.resource.name(), object.key());
             let mut known = before.remove(&name).unwrap_or_default();
@@ -90,11 +92,13 @@ impl Translator {
         for name in before.keys() {
             self.source.recovered(name);
         }
-        (round.statuses).sort_unstable_by(|a, b| (a.state, &a.name).cmp(&(b.state, &b.name)));
+        round
+            .statuses
+            .sort_unstable_by(|a, b| (a.state, &a.name).cmp(&(b.state, &b.name)));
         round.jobs = self
             .objects
             .values()
-            .flat_map(|one| one.jobs.clone())
+            .flat_map(|translated| translated.jobs.clone())
             .collect();
         round.expires = self.secrets.end_round();
         round
@@ -104,11 +108,14 @@ impl Translator {
     fn update(
         &mut self,
         object: &Record,
-        known: &mut Translated,
+        known: &mut TranslatedObject,
         defaults: &Arc<Global>,
     ) -> (MonitorState, String) {
         let spec = serde_json::from_str(object.get(Field::Spec)).unwrap_or_default();
-        let Resolved { spec, doubt } = match self.secrets.resolve(object.namespace(), &spec) {
+        let ResolvedSpec {
+            spec,
+            stale_reason: doubt,
+        } = match self.secrets.resolve(object.namespace(), &spec) {
             Ok(resolved) => resolved,
             Err(SpecError::Pending(reason)) => return (MonitorState::Waiting, reason),
             Err(SpecError::Unavailable(reason)) if !known.jobs.is_empty() => {
@@ -135,23 +142,26 @@ impl Translator {
     }
 
     fn jobs(&self, object: &Record, spec: &Value, defaults: &Global) -> Result<Jobs, String> {
-        let (source, namespace) = (&self.source, object.namespace());
+        let source = &self.source;
+        let namespace = object.namespace();
         let mut spec = spec.as_object().cloned().unwrap_or_default();
         let class = spec.remove("scrape_class").unwrap_or_default().text("");
         let class = Class::find(source, namespace, &class)?;
-        let jobs = jobs::of(object, spec, &class, source.text("service_discovery_role"))?;
+        let jobs = jobs::build_jobs(object, spec, &class, source.text("service_discovery_role"))?;
         let read = |job| settings::read(job, namespace, &class, source, defaults);
         let mut jobs = with_regex_total_max(STORED_REGEX_BYTES_MAX, || {
             jobs.into_iter().map(read).collect::<Result<Vec<_>, _>>()
         })?;
-        ringscrape_config::divide_room(&mut jobs);
+        ringscrape_config::divide_capacity(&mut jobs);
         Ok(jobs)
     }
 }
 
-impl Translated {
+impl TranslatedObject {
     fn clear(&mut self) {
-        (self.input, self.jobs, self.refusal) = (None, Vec::new(), None);
+        self.input = None;
+        self.jobs = Vec::new();
+        self.refusal = None;
     }
 
     /// Passes a new problem, or the end of one, to the source's status and so to the log.
@@ -162,7 +172,9 @@ impl Translated {
             reason,
             ..
         } = status;
-        let problem = (state.is_problem()).then(|| format!("{name} is {}: {reason}", state.name()));
+        let problem = state
+            .is_problem()
+            .then(|| format!("{name} is {}: {reason}", state.name()));
         if problem != self.reported {
             match &problem {
                 Some(problem) => source.failed(name, &problem.as_str().into()),

@@ -1,11 +1,12 @@
 //! Collects the JSON of several objects of a list, so that another thread can read them.
 
 use super::json::Parser;
-use super::read::{self, Read};
+use super::read::{self, ParsedObject};
 use super::record::Writer;
 use super::resource::Resource;
 
-/// Reading this much takes about two milliseconds, far longer than handing it to a thread.
+/// The size at which a batch is full. Parsing this much takes about two milliseconds, far longer
+/// than handing it to a thread.
 const FULL_BYTES: usize = 256 << 10;
 
 /// Consecutive objects of one list.
@@ -30,8 +31,9 @@ impl Batch {
     }
 
     /// Reads the objects in order. Their records share templates only with each other.
-    pub(crate) fn read(mut self, resource: Resource) -> Result<Vec<Read>, String> {
-        let (mut parser, mut writer) = (Parser::new(), Writer::default());
+    pub(crate) fn read(mut self, resource: Resource) -> Result<Vec<ParsedObject>, String> {
+        let mut parser = Parser::new();
+        let mut writer = Writer::default();
         let mut all = Vec::with_capacity(self.lens.len());
         let mut rest = &mut self.text[..];
         for len in self.lens {

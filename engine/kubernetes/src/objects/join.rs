@@ -13,7 +13,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 /// The related objects and the options for a join.
-pub(crate) struct Related<'a> {
+pub(crate) struct JoinContext<'a> {
     /// The tables in which related objects are looked up. A resource type without a table adds no
     /// labels.
     pub(crate) tables: &'a [(Resource, &'a Table)],
@@ -26,7 +26,7 @@ pub(crate) struct Related<'a> {
 
 /// An object's record, together with the records of the related objects that add labels to its
 /// targets.
-pub(super) struct Joined {
+pub(super) struct JoinedObject {
     pub(super) record: Arc<Record>,
     /// The records of the related objects that add labels. Those that apply to all targets come
     /// first. For Endpoints and EndpointSlices, those that apply to a single address follow.
@@ -39,32 +39,33 @@ pub(super) struct Joined {
 }
 
 struct Endpoints {
-    /// How many leading records of `Joined::attached` apply to all targets.
+    /// How many leading records of `JoinedObject::attached` apply to all targets.
     common: usize,
-    members: Box<[Member]>,
+    members: Box<[EndpointAddress]>,
     targets: Box<[EndpointTarget]>,
 }
 
 /// One address of an Endpoints or EndpointSlice object.
-struct Member {
+struct EndpointAddress {
     section: Position,
-    /// The range in `Joined::attached` of the related objects that add labels to this address only.
+    /// The range in `JoinedObject::attached` of the related objects that add labels to this address
+    /// only.
     attached: std::ops::Range<u32>,
 }
 
 enum EndpointTarget {
     /// A target for a port that the endpoints object lists. Holds the index of the address in
     /// `Endpoints::members`, and the port.
-    Served(u32, Position),
+    Listed(u32, Position),
     /// A target for a port that only the pod behind an address declares. Holds the index of the
     /// address in `Endpoints::members`, and the port.
-    Extra(u32, Position),
+    PodOnly(u32, Position),
 }
 
 /// Looks up and collects the records of the objects that add labels to one object's targets, such
 /// as its node and namespace.
 struct Lookup<'a> {
-    related: &'a Related<'a>,
+    related: &'a JoinContext<'a>,
     found: Vec<Arc<Record>>,
     is_incomplete: bool,
 }
@@ -97,7 +98,9 @@ impl<'a> Lookup<'a> {
 
     fn endpoints(&mut self, record: &Record) -> Endpoints {
         let common = self.found.len();
-        let (mut members, mut targets, mut ports) = (Vec::new(), Vec::new(), Vec::new());
+        let mut members = Vec::new();
+        let mut targets = Vec::new();
+        let mut ports = Vec::new();
         // For each pod key: the pod, the index of an address that refers to it, and those of its
         // ports that the endpoints object lists.
         let mut pods = BTreeMap::new();
@@ -108,10 +111,15 @@ impl<'a> Lookup<'a> {
                 _ if ports.is_empty() => {}
                 _ => {
                     let (kind, key, node) = reference(record, section);
-                    if self.related.own_node.is_some_and(|own| own != node) {
+                    if self
+                        .related
+                        .own_node
+                        .is_some_and(|own_node| own_node != node)
+                    {
                         continue;
                     }
-                    let (member, start) = (members.len() as u32, self.found.len() as u32);
+                    let member = members.len() as u32;
+                    let start = self.found.len() as u32;
                     if !node.is_empty() {
                         self.attach(Resource::Node, ("", node));
                     }
@@ -126,14 +134,14 @@ impl<'a> Lookup<'a> {
                                 .map(|port| record.get_in(*port, Field::PortNumber)),
                         );
                     }
-                    members.push(Member {
+                    members.push(EndpointAddress {
                         section,
                         attached: start..self.found.len() as u32,
                     });
                     targets.extend(
                         ports
                             .iter()
-                            .map(|port| EndpointTarget::Served(member, *port)),
+                            .map(|port| EndpointTarget::Listed(member, *port)),
                     );
                 }
             }
@@ -142,7 +150,7 @@ impl<'a> Lookup<'a> {
             for (_, port) in pod.sections().take(pod.target_count()) {
                 let number = pod.get_in(port, Field::ContainerPort);
                 if !number.is_empty() && !served.contains(&number) {
-                    targets.push(EndpointTarget::Extra(member, port));
+                    targets.push(EndpointTarget::PodOnly(member, port));
                 }
             }
         }
@@ -187,14 +195,15 @@ fn container_port(pod: &Record, number: &str) -> Option<Position> {
     })
 }
 
-impl Joined {
-    pub(super) fn new(record: &Arc<Record>, related: &Related<'_>) -> Self {
+impl JoinedObject {
+    pub(super) fn new(record: &Arc<Record>, related: &JoinContext<'_>) -> Self {
         let mut lookup = Lookup {
             related,
             found: Vec::new(),
             is_incomplete: false,
         };
-        let (mut has_targets, mut endpoints) = (true, None);
+        let mut has_targets = true;
+        let mut endpoints = None;
         if record.resource == Resource::Pod {
             // A pod gets no targets if the nodes are watched and its node is not among them. This
             // is how a selector for nodes filters pods.
@@ -236,15 +245,15 @@ impl Joined {
     fn write_endpoint(&self, endpoints: &Endpoints, target: usize, out: &mut LabelWriter<'_>) {
         let record = &self.record;
         let (member, port, is_served) = match endpoints.targets[target] {
-            EndpointTarget::Served(member, port) => (member, port, true),
-            EndpointTarget::Extra(member, port) => (member, port, false),
+            EndpointTarget::Listed(member, port) => (member, port, true),
+            EndpointTarget::PodOnly(member, port) => (member, port, false),
         };
-        let Member { section, attached } = &endpoints.members[member as usize];
+        let EndpointAddress { section, attached } = &endpoints.members[member as usize];
         let attached = &self.attached[attached.start as usize..attached.end as usize];
         record.write_head(out);
-        for one in self.attached[..endpoints.common].iter().chain(attached) {
-            if is_served || one.resource != Resource::Node {
-                one.write_attached(out);
+        for record in self.attached[..endpoints.common].iter().chain(attached) {
+            if is_served || record.resource != Resource::Node {
+                record.write_attached(out);
             }
         }
         let number = || record.get_in(port, Field::PortNumber);
@@ -255,7 +264,10 @@ impl Joined {
                 address(record.get_in(*section, Field::MemberIp), number())
             });
         }
-        let Some(pod) = attached.iter().find(|one| one.resource == Resource::Pod) else {
+        let Some(pod) = attached
+            .iter()
+            .find(|record| record.resource == Resource::Pod)
+        else {
             return;
         };
         self.write_job_name(pod, out);
@@ -277,7 +289,7 @@ impl Joined {
     }
 }
 
-impl Object for Joined {
+impl Object for JoinedObject {
     fn target_count(&self) -> usize {
         match &self.endpoints {
             Some(endpoints) => endpoints.targets.len(),
@@ -292,8 +304,8 @@ impl Object for Joined {
         }
         self.record.write_labels(target, out);
         self.write_job_name(&self.record, out);
-        for one in &self.attached {
-            one.write_attached(out);
+        for record in &self.attached {
+            record.write_attached(out);
         }
     }
 

@@ -5,10 +5,11 @@ use std::borrow::Cow;
 
 /// The deepest nesting that is accepted: more than the 10,000 levels of Go's JSON.
 const DEPTH_MAX: usize = 16_384;
-/// The same for a copy, which is made and read recursively.
+/// The deepest nesting in an owned copy. It is lower, because a copy is made and read recursively.
 const COPY_DEPTH_MAX: usize = 100;
 
-/// Buffers that grow to several times the largest object, so keep them only while objects arrive.
+/// A JSON parser. Its buffers grow to several times the largest object, so keep it only while
+/// objects arrive.
 pub(crate) struct Parser {
     buffers: Buffers,
     tape: Tape<'static>,
@@ -103,7 +104,8 @@ impl<'a> Json<'a> {
         std::iter::from_fn(move || Some((values.next()?.as_str()?, values.next()?)))
     }
 
-    /// A copy that owns its contents. What is nested deeper than any setting is null in it.
+    /// An owned copy of the value. Anything nested deeper than `COPY_DEPTH_MAX`, which no setting
+    /// is, becomes null.
     pub(crate) fn to_value(self) -> serde_json::Value {
         self.copy(COPY_DEPTH_MAX)
     }
@@ -156,7 +158,7 @@ mod tests {
         let text = r#"{"a": {"n": 1, "l": [{}, [2]]}, "l": [{"s": "x\n"}, {"s": "\u00e9"}],
             "n": 80, "t": true, "z": null, "m": {"b": "2", "a": "1"}}"#;
         let check = |object: Json<'_>| {
-            assert!(object.items("l").map(|one| one.str("s")).eq(["x\n", "é"]));
+            assert!(object.items("l").map(|json| json.str("s")).eq(["x\n", "é"]));
             assert_eq!(object.entries("m"), [("a", "1"), ("b", "2")]);
             assert_eq!((object.number("n"), &*object.text("t")), (80, "true"));
             for key in ["z", "missing"] {
@@ -180,8 +182,11 @@ mod tests {
     fn an_object_is_read_however_deep_a_server_lets_it_be() {
         let deep = [r#"{"f":"#.repeat(10_000), "1".into(), "}".repeat(10_000)].concat();
         let text = format!(r#"{{"managedFields": {deep}, "name": "a"}}"#);
-        assert_eq!(read(&text, |one| one.str("name").to_owned()).unwrap(), "a");
-        let copy = read(&text, |one| one.to_value().to_string()).unwrap();
+        assert_eq!(
+            read(&text, |json| json.str("name").to_owned()).unwrap(),
+            "a"
+        );
+        let copy = read(&text, |json| json.to_value().to_string()).unwrap();
         let copy: serde_json::Value = serde_json::from_str(&copy).unwrap();
         assert_eq!(copy["name"], "a");
     }

@@ -22,15 +22,15 @@ const SHORT_ANNOTATION_BYTES: usize = 80;
 const OVER_CAPACITY: &str = "endpoints.kubernetes.io/over-capacity";
 
 /// What is kept of an object.
-pub(crate) struct Read {
+pub(crate) struct ParsedObject {
     pub(crate) record: Record,
     /// Whether it is an Endpoints object that lacks some of its service's addresses.
     pub(crate) is_truncated: bool,
 }
 
-pub(crate) fn object(resource: Resource, object: Json<'_>, out: &mut Writer) -> Read {
+pub(crate) fn object(resource: Resource, object: Json<'_>, out: &mut Writer) -> ParsedObject {
     let annotations = object.get("metadata").get("annotations");
-    Read {
+    ParsedObject {
         record: record(resource, object, out),
         is_truncated: annotations.str(OVER_CAPACITY) == "truncated",
     }
@@ -147,7 +147,9 @@ fn node(node: Json<'_>, out: &mut Writer) {
 }
 
 fn pod(pod: Json<'_>, out: &mut Writer) {
-    let (metadata, spec, status) = (pod.get("metadata"), pod.get("spec"), pod.get("status"));
+    let metadata = pod.get("metadata");
+    let spec = pod.get("spec");
+    let status = pod.get("status");
     out.own(PodIp, status.str("podIP"));
     out.own(PodHostIp, status.str("hostIP"));
     out.own(PodNode, spec.str("nodeName"));
@@ -197,7 +199,7 @@ fn service(service: Json<'_>, out: &mut Writer) {
     }
     if kind == "LoadBalancer" {
         let ingresses = service.get("status").get("loadBalancer").items("ingress");
-        let ips = Vec::from_iter(ingresses.filter_map(|one| one.get("ip").as_str()));
+        let ips = Vec::from_iter(ingresses.filter_map(|json| json.get("ip").as_str()));
         match ips.is_empty() {
             true => out.own(LoadBalancerIp, spec.str("loadBalancerIP")),
             false => out.own(LoadBalancerIp, &ips.join(",")),

@@ -13,12 +13,12 @@ use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 
 /// A flag in a field's tag byte. It means that the value is in the record's own buffer, not in the
 /// template that the record shares with those of similar objects.
-const OWN: u8 = 0x80;
+const OWN_VALUE_FLAG: u8 = 0x80;
 /// Marks the start of a packed hexadecimal digest in a value. This byte never occurs in UTF-8.
-const DIGEST: u8 = 0xff;
+const DIGEST_MARKER: u8 = 0xff;
 const DIGEST_DIGITS: usize = 64;
 /// Marks a value that is a packed UUID. This byte never occurs in UTF-8 either.
-const UUID: u8 = 0xfe;
+const UUID_MARKER: u8 = 0xfe;
 /// The number of digits in each group of a UUID.
 const UUID_GROUPS: [usize; 5] = [8, 4, 4, 4, 12];
 const HEX: &[u8; 16] = b"0123456789abcdef";
@@ -30,14 +30,15 @@ pub(crate) struct Record {
     pub(super) serial: u64,
     pub(super) target_count: u32,
     template: Template,
-    own: Box<[u8]>,
+    own_values: Box<[u8]>,
     is_outdated: AtomicBool,
 }
 
 // With the counts of its `Arc` and the allocator's header, a record takes 64 bytes.
 const _: () = assert!(size_of::<Record>() <= 40);
 
-/// Half the size of an `Arc<[u8]>`.
+/// The part of a record that similar objects share. The extra `Box` makes the pointer half the size
+/// of an `Arc<[u8]>`.
 #[derive(Clone, PartialEq, Eq, Hash)]
 struct Template(Arc<Box<[u8]>>);
 
@@ -71,12 +72,12 @@ pub(super) struct Entry<'a> {
 
 impl Entry<'_> {
     pub(super) fn text(&self) -> String {
-        if let [UUID, packed @ ..] = self.value {
+        if let [UUID_MARKER, packed @ ..] = self.value {
             let mut digits = hex_digits(packed);
             let groups = UUID_GROUPS.map(|len| String::from_iter(digits.by_ref().take(len)));
             return groups.join("-");
         }
-        let mut parts = self.value.splitn(2, |byte| *byte == DIGEST);
+        let mut parts = self.value.splitn(2, |byte| *byte == DIGEST_MARKER);
         let mut text = as_text(parts.next().unwrap_or_default()).to_owned();
         text.extend(hex_digits(parts.next().unwrap_or_default()));
         text
@@ -90,7 +91,7 @@ impl Record {
     }
 
     pub(super) fn key_bytes(&self) -> &[u8] {
-        take(&self.own, &mut 0)
+        take(&self.own_values, &mut 0)
     }
 
     pub(crate) fn namespace(&self) -> &str {
@@ -127,14 +128,14 @@ impl Record {
     fn next(&self, at: &mut Position) -> Option<Entry<'_>> {
         let byte = *self.template.get(at.template as usize)?;
         at.template += 1;
-        let field = Field::from_byte(byte & !OWN);
+        let field = Field::from_byte(byte & !OWN_VALUE_FLAG);
         let key = match field.has_key() {
             true => take(&self.template, &mut at.template),
             false => &[],
         };
-        let value = match byte & OWN {
+        let value = match byte & OWN_VALUE_FLAG {
             0 => take(&self.template, &mut at.template),
-            _ => take(&self.own, &mut at.own),
+            _ => take(&self.own_values, &mut at.own),
         };
         Some(Entry { field, key, value })
     }
@@ -149,7 +150,7 @@ impl Record {
         };
         size_of::<Self>()
             + self.template.len()
-            + self.own.len()
+            + self.own_values.len()
             + 16 * count(Field::Port) * count(Field::Member)
     }
 
@@ -157,14 +158,14 @@ impl Record {
     pub(super) fn copy(&self) -> Self {
         Self {
             template: self.template.clone(),
-            own: self.own.clone(),
+            own_values: self.own_values.clone(),
             is_outdated: AtomicBool::new(false),
             ..*self
         }
     }
 
     pub(super) fn has_same_fields(&self, other: &Self) -> bool {
-        self.own == other.own && self.template == other.template
+        self.own_values == other.own_values && self.template == other.template
     }
 
     /// Whether the object has been changed or deleted since this record was built.
@@ -216,7 +217,7 @@ impl Writer {
             return;
         }
         self.template
-            .push(field as u8 | if is_own { OWN } else { 0 });
+            .push(field as u8 | if is_own { OWN_VALUE_FLAG } else { 0 });
         if field.has_key() {
             put(&mut self.template, key.as_bytes());
         }
@@ -243,7 +244,8 @@ impl Writer {
 
     fn add_template(&mut self, template: Template) {
         if self.templates.len() >= self.sweep_at {
-            self.templates.retain(|one| Arc::strong_count(&one.0) > 1);
+            self.templates
+                .retain(|template| Arc::strong_count(&template.0) > 1);
             self.sweep_at = self.templates.len() * 5 / 4 + 16;
         }
         self.templates.insert(template);
@@ -261,7 +263,7 @@ impl Writer {
             serial: 0,
             target_count: 0,
             template,
-            own: self.own.as_slice().into(),
+            own_values: self.own.as_slice().into(),
             is_outdated: AtomicBool::new(false),
         };
         if has_targets {
@@ -280,14 +282,14 @@ impl Writer {
 /// largest part of a pod's record.
 fn pack_digest(value: &[u8]) -> Option<Vec<u8>> {
     let (prefix, digits) = value.split_at(value.len().checked_sub(DIGEST_DIGITS)?);
-    let mut packed = [prefix, &[DIGEST]].concat();
+    let mut packed = [prefix, &[DIGEST_MARKER]].concat();
     pack_hex(digits, &mut packed).map(|()| packed)
 }
 
 /// Packs a UUID as Kubernetes writes it into 16 bytes.
 fn pack_uuid(mut value: &[u8]) -> Option<Vec<u8>> {
     let mut packed = Vec::with_capacity(17);
-    packed.push(UUID);
+    packed.push(UUID_MARKER);
     for (index, len) in UUID_GROUPS.into_iter().enumerate() {
         if index > 0 {
             value = value.strip_prefix(b"-")?;
@@ -329,7 +331,8 @@ fn put(buffer: &mut Vec<u8>, bytes: &[u8]) {
 /// Reads the length-prefixed bytes at offset `at`, as [`put`] wrote them, and advances `at` past
 /// them.
 fn take<'a>(buffer: &'a [u8], at: &mut u32) -> &'a [u8] {
-    let (mut length, mut shift) = (0, 0);
+    let mut length = 0;
+    let mut shift = 0;
     loop {
         let byte = buffer[*at as usize];
         *at += 1;
@@ -366,7 +369,7 @@ mod tests {
                 let record = record(&mut writer, "n/p", &value, is_own);
                 let texts: Vec<_> = record
                     .entries(Position::default())
-                    .map(|one| one.text())
+                    .map(|entry| entry.text())
                     .collect();
                 assert_eq!(texts, ["n/p", &value, "Running"]);
             }

@@ -85,7 +85,8 @@ impl Resource {
         matches!(self, Endpoints | EndpointSlice)
     }
 
-    /// Whether objects have `data`. They are only ever read one at a time, by name.
+    /// Whether objects of this type have `data`, as Secrets and ConfigMaps do. They are only ever
+    /// read one at a time, by name.
     pub(crate) fn has_data(self) -> bool {
         matches!(self, Secret | ConfigMap)
     }

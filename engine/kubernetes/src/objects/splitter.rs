@@ -73,7 +73,7 @@ impl Splitter {
                     self.envelope.push(byte);
                 }
                 b',' | b' ' | b'\t' | b'\r' | b'\n' => {}
-                _ => return Err("the answer is not the JSON of Kubernetes objects".into()),
+                _ => return Err("the response is not the JSON of Kubernetes objects".into()),
             }
         } else {
             self.is_in_array = byte == b'[' && !self.is_in_string && self.depth == 1;
@@ -104,12 +104,14 @@ impl Splitter {
         let Ok(word) = bytes.try_into().map(u64::from_le_bytes) else {
             return false;
         };
-        // The product has in each byte the sum of that byte and all before it.
+        // Multiplying by `LOW_BITS` gives prefix sums: each byte becomes the sum of itself and all
+        // bytes before it.
         let sums = |flags: u64| flags.wrapping_mul(LOW_BITS);
         let in_string = sums(equal_bytes(word, b'"') + u64::from(self.is_in_string));
-        // This bit is all that tells braces from brackets.
+        // Braces and brackets differ only in bit 5, so setting it counts both at once.
         let count = |brace| sums(equal_bytes(word | LOW_BITS << 5, brace) & !in_string) >> 56;
-        let (opened, closed) = (count(b'{') as usize, count(b'}') as usize);
+        let opened = count(b'{') as usize;
+        let closed = count(b'}') as usize;
         let is_plain = !self.is_escaped && equal_bytes(word, b'\\') == 0;
         let can_skip = is_plain && self.depth > self.object_depth + closed;
         if can_skip {
@@ -145,7 +147,7 @@ impl Splitter {
             .map_err(|cause| format!("the list is incomplete or not JSON: {cause}"))?;
         match list.get("items").is_some() && list["metadata"]["resourceVersion"].is_string() {
             true => Ok(list["metadata"].clone()),
-            false => Err("the answer is not a list of Kubernetes objects".into()),
+            false => Err("the response is not a list of Kubernetes objects".into()),
         }
     }
 }
@@ -153,7 +155,8 @@ impl Splitter {
 /// A word with 1 in each byte in which `word` has `byte`, and 0 in the others.
 #[inline(always)]
 fn equal_bytes(word: u64, byte: u8) -> u64 {
-    let (different, low_seven) = (word ^ (LOW_BITS * u64::from(byte)), LOW_BITS * 0x7f);
+    let different = word ^ (LOW_BITS * u64::from(byte));
+    let low_seven = LOW_BITS * 0x7f;
     !(((different & low_seven) + low_seven) | different) >> 7 & LOW_BITS
 }
 
@@ -172,7 +175,8 @@ mod tests {
     }
 
     fn split(text: &str, piece_bytes: usize) -> Result<Vec<String>, String> {
-        let (mut splitter, mut items) = (Splitter::of_list(), Vec::new());
+        let mut splitter = Splitter::of_list();
+        let mut items = Vec::new();
         for mut piece in text.as_bytes().chunks(piece_bytes) {
             while let Some(item) = splitter.next(&mut piece)? {
                 items.push(String::from_utf8_lossy(item).into_owned());
@@ -199,7 +203,10 @@ mod tests {
             r#"[[[{"":[]}]]]"#,
             r#""""#,
         ];
-        for (first, second) in values.iter().flat_map(|one| values.map(|two| (one, two))) {
+        for (first, second) in values
+            .iter()
+            .flat_map(|value| values.map(|two| (value, two)))
+        {
             for pad in 0..16 {
                 let item = format!(r#"{{"{}":{first},"b":{{"c":{second}}}}}"#, "a".repeat(pad));
                 let metadata = r#""metadata":{"resourceVersion":"7"}"#;

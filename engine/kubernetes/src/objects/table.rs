@@ -11,13 +11,13 @@ use std::collections::VecDeque;
 use std::hash::{Hash, Hasher};
 use std::sync::{Arc, Weak};
 
-/// A table remembers one change for this many of its records. After more changes than that, looking
-/// at all records takes little longer.
+/// A table remembers one change per this many records. After more changes than that, scanning all
+/// records takes little longer than applying the changes.
 const RECORDS_PER_CHANGE: usize = 16;
-/// The most changes that it remembers, which bounds their memory.
+/// The most changes that a table remembers, which bounds their memory.
 const CHANGES_MAX: usize = 16_000;
 
-/// A replaced record is removed, and another is added.
+/// A change of a table. A replacement is recorded as a removal followed by an addition.
 pub(super) enum Change {
     /// Holds the record's serial number.
     Removed(u64),
@@ -31,8 +31,8 @@ pub(crate) struct Table {
     /// higher numbers.
     pub(super) serial: u64,
     /// The last serial given to a record, which may not be in the table yet.
-    given_serial: u64,
-    /// The number of changes so far, and the latest ones.
+    last_assigned_serial: u64,
+    /// The number of changes so far. `changes` holds the latest of them.
     pub(super) revision: u64,
     changes: VecDeque<Change>,
 }
@@ -47,7 +47,7 @@ impl Table {
     }
 
     pub(crate) fn iter(&self) -> impl Iterator<Item = &Arc<Record>> {
-        self.records.iter().map(|one| &one.0)
+        self.records.iter().map(|key| &key.0)
     }
 
     pub(crate) fn len(&self) -> usize {
@@ -57,8 +57,8 @@ impl Table {
     /// Returns the table's existing record if it equals `record`, so that a relist does not double
     /// the memory used. Otherwise numbers `record`. Each record of the table passes through here.
     pub(crate) fn deduplicate(&mut self, mut record: Record) -> Arc<Record> {
-        self.given_serial += 1;
-        record.serial = self.given_serial;
+        self.last_assigned_serial += 1;
+        record.serial = self.last_assigned_serial;
         let equal = self
             .find(record.key_bytes())
             .filter(|known| known.has_same_fields(&record));
@@ -75,25 +75,27 @@ impl Table {
         self.serial = self.serial.max(record.serial);
         match self.records.replace(ByKey(record.clone())) {
             Some(former) if Arc::ptr_eq(&former.0, &record) => return false,
-            Some(former) => self.outdate(&former.0),
+            Some(former) => self.mark_outdated(&former.0),
             None => {}
         }
-        self.note(Change::Added(Arc::downgrade(&record)));
+        self.record_change(Change::Added(Arc::downgrade(&record)));
         true
     }
 
     /// Removes a record. Returns whether it was present.
     pub(crate) fn remove(&mut self, key: &str) -> bool {
         let former = self.records.take(key.as_bytes());
-        former.inspect(|former| self.outdate(&former.0)).is_some()
+        former
+            .inspect(|former| self.mark_outdated(&former.0))
+            .is_some()
     }
 
-    fn outdate(&mut self, record: &Record) {
+    fn mark_outdated(&mut self, record: &Record) {
         record.set_outdated();
-        self.note(Change::Removed(record.serial));
+        self.record_change(Change::Removed(record.serial));
     }
 
-    fn note(&mut self, change: Change) {
+    fn record_change(&mut self, change: Change) {
         self.revision += 1;
         self.changes.push_back(change);
         let kept = CHANGES_MAX.min(self.len() / RECORDS_PER_CHANGE);
@@ -113,7 +115,7 @@ impl Table {
         self.changes.clear();
         self.serial = listed
             .iter()
-            .fold(self.serial, |serial, one| serial.max(one.serial));
+            .fold(self.serial, |serial, record| serial.max(record.serial));
         let before = std::mem::replace(&mut self.records, listed.into_iter().map(ByKey).collect());
         for ByKey(former) in before {
             if !self

@@ -6,7 +6,7 @@
 //! finds those that refer to it. That takes milliseconds, and avoids reverse indexes from pods and
 //! nodes to the objects that refer to them.
 
-use super::join::{Joined, Related};
+use super::join::{JoinContext, JoinedObject};
 use super::record::Record;
 use super::table::{Change, Table};
 use ringscrape_target::{Object, ObjectList};
@@ -21,22 +21,23 @@ pub(crate) struct View {
     /// The highest record serial number in the role's table at the last update. Records with a
     /// higher one are new.
     serial: u64,
-    /// The sums of the same over the tables of related objects. The latter rises only when a
-    /// related object is added or changed.
+    /// The sums of the revisions and of the serial numbers of the related objects' tables. The sum
+    /// of the serial numbers rises only when a related object is added or changed.
     related_revisions: u64,
     related_serials: u64,
 }
 
 impl View {
     /// Brings the list up to date with the tables. Returns whether it has changed.
-    pub(crate) fn update(&mut self, table: &Table, related: &Related<'_>) -> bool {
+    pub(crate) fn update(&mut self, table: &Table, related: &JoinContext<'_>) -> bool {
         let before = self.list.revision();
         let mut added = self.remove_outdated(table);
         self.join_again(related);
         added.sort_by_cached_key(|record| record.serial);
         for record in added {
             if !related.tables.is_empty() || related.attaches_job {
-                self.list.push(Arc::new(Joined::new(&record, related)));
+                self.list
+                    .push(Arc::new(JoinedObject::new(&record, related)));
             } else if record.target_count() > 0 {
                 self.list.push(record);
             }
@@ -49,23 +50,26 @@ impl View {
         let revision = std::mem::replace(&mut self.revision, table.revision);
         let serial = std::mem::replace(&mut self.serial, table.serial);
         let Some(changes) = table.changes_since(revision) else {
-            (self.list).retain(&mut |object| !record_of(object).is_some_and(Record::is_outdated));
-            let added = table.iter().filter(|one| one.serial > serial);
+            self.list
+                .retain(&mut |object| !record_of(object).is_some_and(Record::is_outdated));
+            let added = table.iter().filter(|record| record.serial > serial);
             return added.cloned().collect();
         };
-        let serial_of = |object: &dyn Object| record_of(object).map_or(0, |one| one.serial);
+        let serial_of = |object: &dyn Object| record_of(object).map_or(0, |record| record.serial);
         let mut added = Vec::new();
         for change in changes {
             match change {
                 Change::Removed(serial) => self.list.remove_sorted(*serial, &serial_of),
-                Change::Added(new) => added.extend(new.upgrade().filter(|one| !one.is_outdated())),
+                Change::Added(new) => {
+                    added.extend(new.upgrade().filter(|record| !record.is_outdated()))
+                }
             }
         }
         added
     }
 
     /// Replaces the objects whose related objects have changed, come or gone.
-    fn join_again(&mut self, related: &Related<'_>) {
+    fn join_again(&mut self, related: &JoinContext<'_>) {
         let tables = || related.tables.iter().map(|(_, table)| table);
         let revisions = tables().map(|table| table.revision).sum();
         if std::mem::replace(&mut self.related_revisions, revisions) == revisions {
@@ -74,10 +78,10 @@ impl View {
         let serials = tables().map(|table| table.serial).sum();
         let has_new_related = std::mem::replace(&mut self.related_serials, serials) != serials;
         self.list.replace(|object| {
-            let joined = (object as &dyn Any).downcast_ref::<Joined>()?;
-            let is_outdated = joined.attached.iter().any(|one| one.is_outdated());
+            let joined = (object as &dyn Any).downcast_ref::<JoinedObject>()?;
+            let is_outdated = joined.attached.iter().any(|record| record.is_outdated());
             let may_have_changed = is_outdated || joined.is_incomplete && has_new_related;
-            let again = may_have_changed.then(|| Joined::new(&joined.record, related))?;
+            let again = may_have_changed.then(|| JoinedObject::new(&joined.record, related))?;
             let attached = again.attached.iter().map(Arc::as_ptr);
             let is_same = attached.eq(joined.attached.iter().map(Arc::as_ptr));
             (!is_same).then(|| Arc::new(again) as Arc<dyn Object>)
@@ -87,7 +91,7 @@ impl View {
 
 fn record_of(object: &dyn Object) -> Option<&Record> {
     let object: &dyn Any = object;
-    let joined = object.downcast_ref::<Joined>();
+    let joined = object.downcast_ref::<JoinedObject>();
     joined.map_or_else(|| object.downcast_ref(), |joined| Some(&*joined.record))
 }
 
@@ -117,7 +121,7 @@ mod tests {
 
     /// Updates the view, and returns the labels of its targets.
     fn updated(view: &mut View, pods: &Table, nodes: Option<&Table>) -> Vec<String> {
-        let related = Related {
+        let related = JoinContext {
             tables: &Vec::from_iter(nodes.map(|nodes| (Resource::Node, nodes))),
             attaches_job: false,
             own_node: None,
@@ -133,7 +137,7 @@ mod tests {
         Vec::from_iter(
             group
                 .discovered()
-                .map(|one| format!("{:?}", one.labels(job))),
+                .map(|discovered| format!("{:?}", discovered.labels(job))),
         )
     }
 

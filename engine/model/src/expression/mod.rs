@@ -18,12 +18,15 @@ const REGEX_BYTES_MAX: usize = 64 << 20;
 const SOURCE_BYTES_MAX: usize = 1 << 20;
 /// The limit on the memory of all expressions of a configuration file.
 pub const FILE_REGEX_BYTES_MAX: usize = 512 << 20;
-/// The same for a stored configuration or an object of the Prometheus Operator.
+/// The limit on the memory of all expressions of a stored configuration or of an object of the
+/// Prometheus Operator.
 pub const STORED_REGEX_BYTES_MAX: usize = 64 << 20;
-/// What a class such as `\pL` counts before it is compiled. A few bytes name thousands of ranges.
+/// The memory charged for a class such as `\pL` before it is compiled. Its few bytes stand for
+/// thousands of ranges.
 const WIDE_CLASS_BYTES: usize = 32 << 10;
-/// Limits on an expression of a request, which keep compiling it and each match to about a second:
-/// its classes such as `\pL`, and its size times the length of the text.
+/// Limits on an expression in an API request, which keep compilation and each match to about a
+/// second: the number of classes such as `\pL`, and the expression's size times the length of the
+/// text.
 const REQUEST_WIDE_CLASSES_MAX: usize = 64;
 const REQUEST_MATCH_COST_MAX: u64 = 1 << 32;
 /// How much of an expression a message quotes.
@@ -31,7 +34,7 @@ const SHOWN_BYTES_MAX: usize = 400;
 
 thread_local! {
     static REGEX_LIMIT: Cell<usize> = const { Cell::new(REGEX_BYTES_MAX) };
-    static DOCUMENT: RefCell<Option<Document>> = const { RefCell::new(None) };
+    static DOCUMENT: RefCell<Option<CompileCache>> = const { RefCell::new(None) };
 }
 
 /// Runs `work` with the compiled size of regular expressions limited to `bytes_max` instead of the
@@ -53,7 +56,8 @@ pub fn with_regex_bytes_max<T>(bytes_max: usize, work: impl FnOnce() -> T) -> T 
 /// Runs `work`, in which equal expressions are compiled once and all together may take `bytes_max`.
 /// If calls are nested, the limit of the outermost applies.
 pub fn with_regex_total_max<T>(bytes_max: usize, work: impl FnOnce() -> T) -> T {
-    /// Ends the document even if `work` panics, so that the next one starts with its full limit.
+    /// Discards the cache even if `work` panics, so that the next document starts with its full
+    /// limit.
     struct End;
 
     impl Drop for End {
@@ -65,7 +69,7 @@ pub fn with_regex_total_max<T>(bytes_max: usize, work: impl FnOnce() -> T) -> T 
     if DOCUMENT.with_borrow(Option::is_some) {
         return work();
     }
-    DOCUMENT.set(Some(Document::new(bytes_max)));
+    DOCUMENT.set(Some(CompileCache::new(bytes_max)));
     let _end = End;
     work()
 }
@@ -80,13 +84,13 @@ pub(crate) struct Expression {
 
 impl Expression {
     pub(crate) fn is_match(&self, text: &str) -> bool {
-        self.admit(text);
+        self.check_match_cost(text);
         self.regex.is_match(text)
     }
 
     /// The groups of the first match, if there is one.
     pub(crate) fn captures(&self, text: &str) -> Option<Captures> {
-        self.admit(text);
+        self.check_match_cost(text);
         let mut captures = self.regex.create_captures();
         self.regex.captures(text, &mut captures);
         captures.is_match().then_some(captures)
@@ -94,11 +98,13 @@ impl Expression {
 
     /// The groups of each match.
     pub(crate) fn all_captures(&self, text: &str) -> impl Iterator<Item = Captures> {
-        self.admit(text);
-        (self.regex.captures_iter(text)).inspect(|_| interrupt::check())
+        self.check_match_cost(text);
+        self.regex
+            .captures_iter(text)
+            .inspect(|_| interrupt::check())
     }
 
-    fn admit(&self, text: &str) {
+    fn check_match_cost(&self, text: &str) {
         interrupt::check();
         if text.len() as u64 > self.text_bytes_max {
             interrupt::end(Interrupted::TooCostly(text.len()));
@@ -113,21 +119,21 @@ impl std::fmt::Debug for Expression {
     }
 }
 
-type Compiled = Result<Arc<Expression>, String>;
+type CompileResult = Result<Arc<Expression>, String>;
 
 /// What an expression is compiled for.
 #[derive(Clone, Copy, PartialEq, Eq, Hash)]
-struct Form {
+struct CompileMode {
     has_groups: bool,
     is_anchored: bool,
 }
 
 /// Compiles `source` to match whole texts. Without `has_groups`, it only tells whether one matches.
-pub(crate) fn compile(source: &str, has_groups: bool) -> Compiled {
+pub(crate) fn compile(source: &str, has_groups: bool) -> CompileResult {
     let is_anchored = true;
     compile_as(
         source,
-        Form {
+        CompileMode {
             has_groups,
             is_anchored,
         },
@@ -135,22 +141,23 @@ pub(crate) fn compile(source: &str, has_groups: bool) -> Compiled {
 }
 
 /// Compiles `source` to match anywhere in a text. Its `.` matches no newline.
-pub(crate) fn compile_unanchored(source: &str) -> Compiled {
-    let (has_groups, is_anchored) = (true, false);
+pub(crate) fn compile_unanchored(source: &str) -> CompileResult {
+    let has_groups = true;
+    let is_anchored = false;
     compile_as(
         source,
-        Form {
+        CompileMode {
             has_groups,
             is_anchored,
         },
     )
 }
 
-fn compile_as(source: &str, form: Form) -> Compiled {
+fn compile_as(source: &str, mode: CompileMode) -> CompileResult {
     interrupt::check();
     let compiled = DOCUMENT.with_borrow_mut(|document| match document {
-        Some(document) => document.get(source, form),
-        None => Document::new(FILE_REGEX_BYTES_MAX).compile(source, form),
+        Some(document) => document.get(source, mode),
+        None => CompileCache::new(FILE_REGEX_BYTES_MAX).compile(source, mode),
     });
     compiled.map_err(|cause| {
         let source = shortened(source, SHOWN_BYTES_MAX);
@@ -158,34 +165,34 @@ fn compile_as(source: &str, form: Form) -> Compiled {
     })
 }
 
-/// The expressions of one configuration.
-struct Document {
+/// The compiled expressions of one configuration document, and the memory that they use.
+struct CompileCache {
     bytes_max: usize,
     bytes: usize,
-    known: HashMap<(String, Form), Compiled>,
+    compiled: HashMap<(String, CompileMode), CompileResult>,
 }
 
-impl Document {
+impl CompileCache {
     fn new(bytes_max: usize) -> Self {
         Self {
             bytes_max,
             bytes: 0,
-            known: HashMap::new(),
+            compiled: HashMap::new(),
         }
     }
 
-    fn get(&mut self, source: &str, form: Form) -> Compiled {
-        let key = (source.to_owned(), form);
-        if let Some(known) = self.known.get(&key) {
+    fn get(&mut self, source: &str, mode: CompileMode) -> CompileResult {
+        let key = (source.to_owned(), mode);
+        if let Some(known) = self.compiled.get(&key) {
             return known.clone();
         }
-        let compiled = self.compile(source, form);
+        let compiled = self.compile(source, mode);
         let compiled = compiled.map_err(|cause| shortened(&cause, SHOWN_BYTES_MAX).into_owned());
-        self.known.insert(key, compiled.clone());
+        self.compiled.insert(key, compiled.clone());
         compiled
     }
 
-    fn compile(&mut self, source: &str, form: Form) -> Compiled {
+    fn compile(&mut self, source: &str, mode: CompileMode) -> CompileResult {
         let limit = REGEX_LIMIT.get();
         let source_max = SOURCE_BYTES_MAX.min(limit / 4);
         if source.len() > source_max {
@@ -195,7 +202,7 @@ impl Document {
         }
         // As in Prometheus, the expression is wrapped in `^(?s:...)$` by string concatenation, so
         // even the unbalanced `a)(b` is valid.
-        let translated = match form.is_anchored {
+        let translated = match mode.is_anchored {
             true => re2::translate(&format!("^(?s:{source})$"))?,
             false => re2::translate(source)?,
         };
@@ -206,7 +213,7 @@ impl Document {
             ));
         }
         self.count(translated.wide_classes * WIDE_CLASS_BYTES)?;
-        let (captures, groups) = match form.has_groups {
+        let (captures, groups) = match mode.has_groups {
             true => (WhichCaptures::All, translated.group_names.len() - 1),
             false => (WhichCaptures::Implicit, 0),
         };
@@ -217,7 +224,8 @@ impl Document {
             .configure(config)
             .build(&translated.pattern);
         let regex = built.map_err(|error| {
-            // An expression that is too large has cost as much time as one of the largest size.
+            // Charge a rejected expression as one of the maximum size, because it took as long to
+            // compile.
             self.bytes += error.size_limit().unwrap_or(0);
             describe(&error)
         })?;
@@ -250,7 +258,7 @@ impl Document {
 fn describe(error: &BuildError) -> String {
     match (error.size_limit(), error.syntax_error()) {
         (Some(limit), _) => format!("compiled, it exceeds the size limit of {limit} bytes"),
-        // The full messages draw the translated expression, which the user has not written.
+        // The full messages quote the translated expression, which the user has not written.
         (_, Some(regex_syntax::Error::Parse(error))) => error.kind().to_string(),
         (_, Some(regex_syntax::Error::Translate(error))) => error.kind().to_string(),
         _ => error.to_string(),

@@ -51,7 +51,7 @@ pub(super) fn translate(source: &str) -> Result<Translated, String> {
         wide_classes: 0,
         last_posix_end: source.rfind(":]"),
         depth: 0,
-        last: Last::Nothing,
+        last: LastToken::Nothing,
     };
     translator.run()?;
     Ok(Translated {
@@ -63,7 +63,7 @@ pub(super) fn translate(source: &str) -> Result<Translated, String> {
 
 /// The kind of the last token, which a following repetition operator would apply to.
 #[derive(Clone, Copy, PartialEq)]
-enum Last {
+enum LastToken {
     Nothing,
     Atom,
     Repetition,
@@ -78,7 +78,7 @@ struct Translator<'a> {
     /// The offset of the last `:]`, so that each `[:` after it needs no search.
     last_posix_end: Option<usize>,
     depth: usize,
-    last: Last,
+    last: LastToken,
 }
 
 impl<'a> Translator<'a> {
@@ -117,7 +117,7 @@ impl<'a> Translator<'a> {
                 }
                 '|' => {
                     self.out.push('|');
-                    self.last = Last::Nothing;
+                    self.last = LastToken::Nothing;
                 }
                 '.' => self.atom("."),
                 '^' => self.atom("^"),
@@ -140,13 +140,13 @@ impl<'a> Translator<'a> {
 
     fn atom(&mut self, text: &str) {
         self.out.push_str(text);
-        self.last = Last::Atom;
+        self.last = LastToken::Atom;
     }
 
     fn literal(&mut self, value: char) {
         let mut buffer = [0; 4];
         regex_syntax::escape_into(value.encode_utf8(&mut buffer), &mut self.out);
-        self.last = Last::Atom;
+        self.last = LastToken::Atom;
     }
 
     /// Translates what follows `(`.
@@ -181,7 +181,7 @@ impl<'a> Translator<'a> {
         }
         self.depth += 1;
         self.out.push_str(text);
-        self.last = Last::Nothing;
+        self.last = LastToken::Nothing;
         Ok(())
     }
 
@@ -194,7 +194,8 @@ impl<'a> Translator<'a> {
         };
         // For each of the flags i, m, s and U: set, cleared or unchanged.
         let mut state: [Option<bool>; 4] = [None; 4];
-        let (mut value, mut saw_flag) = (true, false);
+        let mut value = true;
+        let mut saw_flag = false;
         for (offset, next) in self.source[start..].char_indices() {
             let end = start + offset + next.len_utf8();
             match next {
@@ -203,7 +204,10 @@ impl<'a> Translator<'a> {
                     state[index] = Some(value);
                     saw_flag = true;
                 }
-                '-' if value => (value, saw_flag) = (false, false),
+                '-' if value => {
+                    value = false;
+                    saw_flag = false;
+                }
                 ':' | ')' if value || saw_flag => {
                     self.at = end;
                     let text = flags_text(&state);
@@ -260,21 +264,21 @@ impl<'a> Translator<'a> {
 
     fn repetition(&mut self, operator: String) -> Result<(), String> {
         match self.last {
-            Last::Nothing => {
+            LastToken::Nothing => {
                 return Err(format!(
                     "missing argument to repetition operator: {operator}"
                 ));
             }
-            Last::Repetition => {
+            LastToken::Repetition => {
                 return Err(format!("invalid nested repetition operator: {operator}"));
             }
-            Last::Atom => {}
+            LastToken::Atom => {}
         }
         self.out.push_str(&operator);
         if self.eat("?") {
             self.out.push('?');
         }
-        self.last = Last::Repetition;
+        self.last = LastToken::Repetition;
         Ok(())
     }
 

@@ -9,8 +9,8 @@ use crate::selector::Selector;
 pub struct Extension {
     /// `if`: the rule applies if one of these matches, or if there is none.
     pub condition: Vec<Selector>,
-    /// The action, if Prometheus does not have it. The rule's `RuleConfig` then has the nearest one
-    /// of Prometheus, which reads and changes at least the same labels.
+    /// The action, if Prometheus does not have it. The rule's `RuleConfig` then holds the closest
+    /// Prometheus action, which reads and changes at least the same labels.
     pub action: Option<ExtraAction>,
     /// `dialect: vmagent`: the keys of Prometheus mean what they mean in vmagent.
     pub is_vmagent: bool,
@@ -36,7 +36,7 @@ pub enum ExtraAction {
 }
 
 impl ExtraAction {
-    /// All of them, with their names in the configuration.
+    /// All these actions, with their names in the configuration.
     pub const ALL: [(Self, &'static str); 9] = [
         (Self::KeepMetrics, "keep_metrics"),
         (Self::DropMetrics, "drop_metrics"),
@@ -63,7 +63,7 @@ impl ExtraAction {
 }
 
 impl Extension {
-    /// That of a rule that Prometheus has too.
+    /// The empty extension, for a rule that Prometheus supports too.
     pub const NONE: &Self = &Self {
         condition: Vec::new(),
         action: None,

@@ -24,7 +24,8 @@ pub(super) fn captures<'a>(pattern: &str, name: &'a str) -> Option<Vec<&'a str>>
 
 /// The parts of `template`, with `$N` and `${N}` replaced. An unknown number stays as text.
 pub(super) fn expand<'a>(template: &'a str, captures: &[&'a str]) -> Vec<&'a str> {
-    let (mut parts, mut rest) = (Vec::new(), template);
+    let mut parts = Vec::new();
+    let mut rest = template;
     while let Some(at) = rest.find('$') {
         let after = &rest[at + 1..];
         let (number, len) = match after.strip_prefix('{').map(|inner| inner.split_once('}')) {
@@ -36,7 +37,10 @@ pub(super) fn expand<'a>(template: &'a str, captures: &[&'a str]) -> Vec<&'a str
             }
         };
         let (reference, after) = rest[at..].split_at(1 + len);
-        let capture = (number.parse::<usize>().ok()).and_then(|index| captures.get(index));
+        let capture = number
+            .parse::<usize>()
+            .ok()
+            .and_then(|index| captures.get(index));
         parts.extend([&rest[..at], capture.copied().unwrap_or(reference)]);
         rest = after;
     }

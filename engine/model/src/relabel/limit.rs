@@ -1,15 +1,17 @@
-//! Bounds the text that rules make of one label set, since each rule can multiply the last one's.
+//! Limits the size of the labels that relabelling produces, since each rule can multiply the output
+//! of the previous one.
 
 use crate::labels::{LabelsBuilder, Value};
 
 /// Labels may grow to this multiple of their size, plus a constant.
 pub(super) const GROWTH_FACTOR: usize = 4;
-/// That constant for a target, which may get a long query as a parameter.
-const TARGET_BYTES: usize = 64 << 10;
-/// That constant for a series. It is smaller, because a target has thousands of them.
-const SERIES_BYTES: usize = 16 << 10;
-/// What a label counts beside its name and value.
-pub(super) const LABEL_BYTES: usize = 16;
+/// The constant growth allowed for a target, which may get a long query as a parameter.
+const TARGET_EXTRA_BYTES: usize = 64 << 10;
+/// The constant growth allowed for a series. It is smaller, because a target has thousands of
+/// series.
+const SERIES_EXTRA_BYTES: usize = 16 << 10;
+/// The bytes that each label is charged in addition to its name and value.
+pub(super) const LABEL_OVERHEAD_BYTES: usize = 16;
 /// On average a rule may write this multiple of the labels' original size, plus `RULE_BYTES`.
 const RULE_FACTOR: usize = 8;
 const RULE_BYTES: usize = 2 << 10;
@@ -26,12 +28,12 @@ pub struct Limit {
 impl Limit {
     /// The limit for a target that was discovered with `labels`.
     pub fn of_target(labels: &LabelsBuilder) -> Self {
-        Self::new(size(labels), TARGET_BYTES)
+        Self::new(size(labels), TARGET_EXTRA_BYTES)
     }
 
     /// The limit for a series that has `labels`, with external labels and those of its target.
     pub fn of_series(labels: &LabelsBuilder) -> Self {
-        Self::new(size(labels), SERIES_BYTES)
+        Self::new(size(labels), SERIES_EXTRA_BYTES)
     }
 
     fn new(input_bytes: usize, more_bytes: usize) -> Self {
@@ -44,7 +46,7 @@ impl Limit {
 
 /// Why rules were not applied to the end. Rules are numbered from 1.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
-pub enum Excess {
+pub enum LimitExceeded {
     /// The rules made too many series of a block large.
     #[error("the rules add kilobytes to each of many series: let them join or copy less")]
     Block,
@@ -71,18 +73,19 @@ pub enum Excess {
 }
 
 /// What is left of a [`Limit`] while rules run.
-pub(super) struct Room {
+pub(super) struct RemainingBudget {
     /// The number of the rule that runs.
     pub(super) rule: usize,
     bytes_max: usize,
-    /// At least the size of the labels: what was removed or replaced is still in it.
+    /// An upper bound on the size of the labels: removed and replaced labels are not subtracted.
     bytes: usize,
     work_left: usize,
 }
 
-impl Room {
+impl RemainingBudget {
     pub(super) fn new(limit: Limit, rules: usize) -> Self {
-        let (bytes, bytes_max) = (limit.input_bytes, limit.bytes_max);
+        let bytes = limit.input_bytes;
+        let bytes_max = limit.bytes_max;
         let of_rules = rules.saturating_mul(RULE_FACTOR * bytes + RULE_BYTES);
         Self {
             rule: 0,
@@ -96,7 +99,7 @@ impl Room {
     pub(super) fn join<'a>(
         &mut self,
         parts: impl Iterator<Item = &'a str> + Clone,
-    ) -> Result<String, Excess> {
+    ) -> Result<String, LimitExceeded> {
         let len = parts.clone().map(str::len).fold(0, usize::saturating_add);
         self.spend(len)?;
         let mut text = String::with_capacity(len);
@@ -105,30 +108,36 @@ impl Room {
     }
 
     /// Accounts for a text of `len` bytes before it is written.
-    pub(super) fn spend(&mut self, len: usize) -> Result<(), Excess> {
+    pub(super) fn spend(&mut self, len: usize) -> Result<(), LimitExceeded> {
         self.check_bytes(len)?;
         let left = self.work_left.checked_sub(len);
-        self.work_left = left.ok_or(Excess::Work { rule: self.rule })?;
+        self.work_left = left.ok_or(LimitExceeded::Work { rule: self.rule })?;
         Ok(())
     }
 
-    pub(super) fn check_bytes(&self, bytes: usize) -> Result<(), Excess> {
-        let (rule, bytes_max) = (self.rule, self.bytes_max);
+    pub(super) fn check_bytes(&self, bytes: usize) -> Result<(), LimitExceeded> {
+        let rule = self.rule;
+        let bytes_max = self.bytes_max;
         match bytes > bytes_max {
-            true => Err(Excess::Bytes { rule, bytes_max }),
+            true => Err(LimitExceeded::Bytes { rule, bytes_max }),
             false => Ok(()),
         }
     }
 
-    pub(super) fn check_count(&self, labels: usize) -> Result<(), Excess> {
+    pub(super) fn check_count(&self, labels: usize) -> Result<(), LimitExceeded> {
         match labels > LABELS_MAX {
-            true => Err(Excess::Labels { rule: self.rule }),
+            true => Err(LimitExceeded::Labels { rule: self.rule }),
             false => Ok(()),
         }
     }
 
-    /// Checks `labels` after labels of `bytes` (by [`label_size`]) were set in them.
-    pub(super) fn added(&mut self, labels: &LabelsBuilder, bytes: usize) -> Result<(), Excess> {
+    /// Accounts for newly set labels of `bytes` (by [`label_size`]), and checks the size of
+    /// `labels`.
+    pub(super) fn account_added(
+        &mut self,
+        labels: &LabelsBuilder,
+        bytes: usize,
+    ) -> Result<(), LimitExceeded> {
         self.bytes += bytes;
         if self.bytes > self.bytes_max {
             self.bytes = size(labels);
@@ -137,10 +146,11 @@ impl Room {
     }
 }
 
-/// A placeholder counts nothing: its name and value are kept once for the target.
+/// The size charged for a label. A placeholder is free, because its name and value are stored once
+/// for the target.
 pub(super) fn label_size(name: &str, value: &Value) -> usize {
     match value {
-        Value::Text(text) => name.len() + text.len() + LABEL_BYTES,
+        Value::Text(text) => name.len() + text.len() + LABEL_OVERHEAD_BYTES,
         Value::Target(_) => 0,
     }
 }

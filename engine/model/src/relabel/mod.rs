@@ -4,7 +4,7 @@
 //! names to one, the later name in byte order wins. In Prometheus the result depends on the order
 //! in which labels were set, which is random for discovered labels.
 
-mod block_room;
+mod block_relabeller;
 mod case;
 mod extension;
 mod graphite;
@@ -21,14 +21,14 @@ pub use rule::{Action, RuleConfig};
 #[doc(hidden)]
 pub use {
     crate::expression::{FILE_REGEX_BYTES_MAX, STORED_REGEX_BYTES_MAX, with_regex_total_max},
-    block_room::BlockRoom,
+    block_relabeller::BlockRelabeller,
     extension::{Extension, ExtraAction},
-    limit::{Excess, Limit},
+    limit::{Limit, LimitExceeded},
 };
 
 use crate::labels::LabelsBuilder;
 use crate::names::Validation;
-use limit::Room;
+use limit::RemainingBudget;
 use rule::Rule;
 use std::any::Any;
 use std::fmt::Debug;
@@ -42,7 +42,8 @@ use std::sync::Arc;
 pub struct Rules {
     /// The compiled rules, or `None` if there are none.
     inner: Option<Arc<Inner>>,
-    /// What `compat` has attached. The rules never read it, but it counts in comparisons.
+    /// Job or endpoint settings that the module `compat` stores here. The rules never read them,
+    /// but they count in comparisons.
     pub(crate) attached: Option<Arc<dyn Attachment>>,
 }
 
@@ -123,8 +124,8 @@ impl Rules {
     }
 
     /// Applies all rules in order, each seeing the result of the one before. After `Drop` the
-    /// labels are in an unspecified state. A rule that makes them larger than a target's may
-    /// become (see `docs/limits.md`) drops them too.
+    /// labels are in an unspecified state. The result is also `Drop` if a rule makes the labels
+    /// exceed the size limit of a target (see `docs/limits.md`).
     pub fn apply(&self, labels: &mut LabelsBuilder) -> Verdict {
         self.apply_observed(labels, &mut |_, _, _| {})
     }
@@ -144,14 +145,14 @@ impl Rules {
         labels: &mut LabelsBuilder,
         limit: Limit,
         observe: &mut dyn FnMut(&RuleConfig, &LabelsBuilder, Verdict),
-    ) -> Result<Verdict, Excess> {
+    ) -> Result<Verdict, LimitExceeded> {
         if self.is_empty() {
             return Ok(Verdict::Keep);
         }
-        let mut room = Room::new(limit, self.rules().len());
+        let mut allowance = RemainingBudget::new(limit, self.rules().len());
         for rule in self.rules() {
-            room.rule += 1;
-            let verdict = rule.apply(labels, &mut room);
+            allowance.rule += 1;
+            let verdict = rule.apply(labels, &mut allowance);
             observe(&rule.config, labels, verdict.unwrap_or(Verdict::Drop));
             if verdict != Ok(Verdict::Keep) {
                 return verdict;
@@ -208,7 +209,7 @@ impl Rules {
         rules.collect::<Result<_, _>>().map(Self::of)
     }
 
-    /// Each rule by itself, without compiling it again.
+    /// Splits the list into single rules, without compiling them again.
     pub fn each(&self) -> impl Iterator<Item = Self> {
         self.rules().iter().map(|rule| Self::of(vec![rule.clone()]))
     }
@@ -221,12 +222,13 @@ impl Rules {
         &self,
         labels: &mut LabelsBuilder,
         limit: Limit,
-    ) -> Result<Verdict, Excess> {
+    ) -> Result<Verdict, LimitExceeded> {
         self.run(labels, limit, &mut |_, _, _| {})
     }
 
-    /// Whether the value of label `name` may end up in a label, rather than only decide which rules
-    /// take effect. It is a guide to what is worth sharing, and no result may depend on it.
+    /// Whether the value of label `name` may be copied into a label, rather than only decide which
+    /// rules take effect. This is a heuristic for what is worth sharing, and no result may depend
+    /// on it.
     pub fn copies(&self, name: &str) -> bool {
         self.rules().iter().any(|rule| rule.copies(name))
     }
@@ -235,16 +237,16 @@ impl Rules {
     ///
     /// # Errors
     /// As [`Rules::apply_within`].
-    pub fn apply_changes(&self, labels: &mut LabelsBuilder) -> Result<(), Excess> {
-        let mut room = Room::new(Limit::of_series(labels), self.rules().len());
+    pub fn apply_changes(&self, labels: &mut LabelsBuilder) -> Result<(), LimitExceeded> {
+        let mut allowance = RemainingBudget::new(Limit::of_series(labels), self.rules().len());
         for rule in self.rules() {
-            room.rule += 1;
-            rule.apply(labels, &mut room)?;
+            allowance.rule += 1;
+            rule.apply(labels, &mut allowance)?;
         }
         Ok(())
     }
 
-    /// What each of [`Rules::configs`] has beyond the keys of Prometheus.
+    /// The vmagent extension of each rule in [`Rules::configs`].
     pub fn extensions(&self) -> impl ExactSizeIterator<Item = &Extension> {
         let rules = self.rules().iter();
         rules.map(|rule| rule.extension.as_deref().unwrap_or(Extension::NONE))

@@ -7,7 +7,7 @@ mod extended;
 use super::Verdict;
 use super::case::{to_lower, to_upper};
 use super::extension::Extension;
-use super::limit::{Excess, Room, label_size};
+use super::limit::{LimitExceeded, RemainingBudget, label_size};
 use super::template::Template;
 use crate::expression::{self, Expression};
 use crate::labels::{LabelsBuilder, Value};
@@ -288,32 +288,36 @@ impl Rule {
     pub(super) fn apply(
         &self,
         labels: &mut LabelsBuilder,
-        room: &mut Room,
-    ) -> Result<Verdict, Excess> {
+        allowance: &mut RemainingBudget,
+    ) -> Result<Verdict, LimitExceeded> {
         match &self.extension {
-            None => self.apply_action(labels, room),
-            Some(extension) => self.apply_extended(extension, labels, room),
+            None => self.apply_action(labels, allowance),
+            Some(extension) => self.apply_extended(extension, labels, allowance),
         }
     }
 
-    fn apply_action(&self, labels: &mut LabelsBuilder, room: &mut Room) -> Result<Verdict, Excess> {
+    fn apply_action(
+        &self,
+        labels: &mut LabelsBuilder,
+        allowance: &mut RemainingBudget,
+    ) -> Result<Verdict, LimitExceeded> {
         let config = &self.config;
         let target = &config.target_label;
-        let source = self.source(labels, room)?;
+        let source = self.source(labels, allowance)?;
         match config.action {
             Action::Keep if !self.matches(&source) => return Ok(Verdict::Drop),
             Action::Drop if self.matches(&source) => return Ok(Verdict::Drop),
             Action::KeepEqual if labels.text(target) != source => return Ok(Verdict::Drop),
             Action::DropEqual if labels.text(target) == source => return Ok(Verdict::Drop),
             Action::Keep | Action::Drop | Action::KeepEqual | Action::DropEqual => {}
-            Action::Replace => self.replace(&source, &self.replacement, labels, room)?,
-            Action::Lowercase => set(labels, target, to_lower(&source), room)?,
-            Action::Uppercase => set(labels, target, to_upper(&source), room)?,
+            Action::Replace => self.replace(&source, &self.replacement, labels, allowance)?,
+            Action::Lowercase => set(labels, target, to_lower(&source), allowance)?,
+            Action::Uppercase => set(labels, target, to_upper(&source), allowance)?,
             Action::HashMod => {
                 let bucket = hash(&source) % config.modulus.max(1);
-                set(labels, target, bucket.to_string(), room)?;
+                set(labels, target, bucket.to_string(), allowance)?;
             }
-            Action::LabelMap => self.map_names(labels, room)?,
+            Action::LabelMap => self.map_names(labels, allowance)?,
             Action::LabelDrop => labels.retain(|name| !self.matches(name)),
             Action::LabelKeep => labels.retain(|name| self.matches(name)),
         }
@@ -321,15 +325,19 @@ impl Rule {
     }
 
     /// The values of the source labels, joined.
-    fn source(&self, labels: &LabelsBuilder, room: &mut Room) -> Result<String, Excess> {
+    fn source(
+        &self,
+        labels: &LabelsBuilder,
+        allowance: &mut RemainingBudget,
+    ) -> Result<String, LimitExceeded> {
         let names = match self.config.action {
-            // These may have `source_labels`, and ignore them.
+            // These actions ignore any `source_labels`.
             Action::LabelMap | Action::LabelDrop | Action::LabelKeep => &[],
             _ => self.config.source_labels.as_deref().unwrap_or_default(),
         };
         let separator = self.config.separator.as_str();
         let parts = names.iter().flat_map(|name| [separator, labels.text(name)]);
-        room.join(parts.skip(1))
+        allowance.join(parts.skip(1))
     }
 
     fn matches(&self, text: &str) -> bool {
@@ -344,8 +352,8 @@ impl Rule {
         source: &str,
         replacement: &Template,
         labels: &mut LabelsBuilder,
-        room: &mut Room,
-    ) -> Result<(), Excess> {
+        allowance: &mut RemainingBudget,
+    ) -> Result<(), LimitExceeded> {
         let captures = match &self.matcher {
             Matcher::Everything => None,
             Matcher::Regex(expression) => match expression.captures(source) {
@@ -357,38 +365,47 @@ impl Rule {
             Some(captures) => group_of(captures, index, source),
             None => source,
         };
-        let name = self.target_label.expand(group, room)?;
+        let name = self.target_label.expand(group, allowance)?;
         // If the expanded `target_label` is not a valid name, the rule is skipped, as in
         // Prometheus.
         if !self.validation.allows_label(&name) {
             return Ok(());
         }
-        let value = replacement.expand(group, room)?;
-        set(labels, &name, value, room)
+        let value = replacement.expand(group, allowance)?;
+        set(labels, &name, value, allowance)
     }
 
     /// Replaces each match in `name`. In `labelmap` the only match is normally the whole name, but
     /// an expression such as `a)|(b` closes the group that anchors it and so can match a part.
-    fn replace_all(&self, name: &str, room: &mut Room) -> Result<String, Excess> {
+    fn replace_all(
+        &self,
+        name: &str,
+        allowance: &mut RemainingBudget,
+    ) -> Result<String, LimitExceeded> {
         let Matcher::Regex(expression) = &self.matcher else {
-            return self.replacement.expand(|_| name, room);
+            return self.replacement.expand(|_| name, allowance);
         };
-        let (mut replaced, mut at) = (String::new(), 0);
+        let mut replaced = String::new();
+        let mut at = 0;
         for captures in expression.all_captures(name) {
             let Some(found) = captures.get_match() else {
                 continue;
             };
             let group = |index| group_of(&captures, index, name);
             replaced += &name[at..found.start()];
-            replaced += &self.replacement.expand(group, room)?;
-            room.check_bytes(replaced.len())?;
+            replaced += &self.replacement.expand(group, allowance)?;
+            allowance.check_bytes(replaced.len())?;
             at = found.end();
         }
         Ok(replaced + &name[at..])
     }
 
     /// Applies `labelmap`. All matching labels are read before any is written.
-    fn map_names(&self, labels: &mut LabelsBuilder, room: &mut Room) -> Result<(), Excess> {
+    fn map_names(
+        &self,
+        labels: &mut LabelsBuilder,
+        allowance: &mut RemainingBudget,
+    ) -> Result<(), LimitExceeded> {
         let mut copies: Vec<(String, Value)> = Vec::new();
         let mut bytes = 0;
         for (name, value) in labels.iter() {
@@ -397,19 +414,19 @@ impl Rule {
                     matches!(value, Value::Text(_)),
                     "BUG: labelmap copies {name}, whose value is a placeholder"
                 );
-                let name = self.replace_all(name, room)?;
+                let name = self.replace_all(name, allowance)?;
                 let size = label_size(&name, value);
                 bytes += size;
-                room.spend(size)?;
-                room.check_bytes(bytes)?;
-                room.check_count(labels.len() + copies.len() + 1)?;
+                allowance.spend(size)?;
+                allowance.check_bytes(bytes)?;
+                allowance.check_count(labels.len() + copies.len() + 1)?;
                 copies.push((name, value.clone()));
             }
         }
         for (name, value) in copies {
             labels.set(&name, value);
         }
-        room.added(labels, bytes)
+        allowance.account_added(labels, bytes)
     }
 }
 
@@ -417,12 +434,12 @@ fn set(
     labels: &mut LabelsBuilder,
     name: &str,
     text: String,
-    room: &mut Room,
-) -> Result<(), Excess> {
+    allowance: &mut RemainingBudget,
+) -> Result<(), LimitExceeded> {
     let value = Value::Text(text);
     let bytes = label_size(name, &value);
     labels.set(name, value);
-    room.added(labels, bytes)
+    allowance.account_added(labels, bytes)
 }
 
 /// The part of `text` that a group matched, or `""` if the group did not take part in the match.

@@ -8,10 +8,11 @@ use crate::selector::Selector;
 use std::sync::Arc;
 
 const NAME: &str = "__name__";
-/// The label of `histogram_bucket`, and what stands for its values where they are not known.
+/// The label that the output `histogram_bucket` adds, and a placeholder for its value where that is
+/// not known.
 pub const ANY_RANGE: (&str, &str) = ("vmrange", "…");
 
-/// What an endpoint gets instead of all raw samples.
+/// An endpoint's downsampling and aggregation settings.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Hash)]
 pub struct Shaping {
     /// One sample of each series is sent per this time; 0 sends all.
@@ -24,7 +25,7 @@ pub struct Shaping {
     pub drop_input: bool,
     /// The name of the label that tells the results of several processes apart.
     pub node_label: String,
-    /// Whether the file names it, so that results have it without a cluster too.
+    /// Whether the file sets `node_label`, so that results have that label even without a cluster.
     pub is_node_label_set: bool,
 }
 
@@ -89,7 +90,7 @@ impl Output {
         (Self::UniqueSamples, "unique_samples"),
     ];
 
-    /// The end of its results' names.
+    /// The output's name, which is also the suffix of its results' metric names.
     pub fn name(self) -> &'static str {
         Self::ALL[self as usize].1
     }
@@ -116,7 +117,7 @@ pub struct AggregationRule {
     pub without: Vec<String>,
     /// What is computed.
     pub outputs: Vec<Output>,
-    /// The bits of the numbers in `quantiles(...)`.
+    /// The numbers in `quantiles(...)`, as the bits of an `f64` each.
     pub quantiles: Vec<u64>,
     /// Labels that are removed before `input_relabel_configs`.
     pub drop_input_labels: Vec<String>,
@@ -128,7 +129,8 @@ pub struct AggregationRule {
     pub dedup_interval_ms: u64,
     /// How long an input counts after its last scrape, unless it gets a staleness marker.
     pub staleness_interval_ms: Option<u64>,
-    /// For how long after the rule is added the first value of a counter is no increase.
+    /// For this long after the rule is added, the first value of a counter does not count as an
+    /// increase.
     pub ignore_first_sample_interval_ms: Option<u64>,
     /// How many of a new rule's first results are not sent.
     pub ignore_first_intervals: u64,
@@ -143,7 +145,7 @@ pub struct AggregationRule {
 impl AggregationRule {
     /// Whether the rule has one of these outputs.
     pub fn has(&self, outputs: &[Output]) -> bool {
-        self.outputs.iter().any(|own| outputs.contains(own))
+        self.outputs.iter().any(|output| outputs.contains(output))
     }
 
     /// Whether a series is an input. `value_of` gives a label's value, or `""`.
@@ -163,7 +165,7 @@ impl AggregationRule {
     }
 
     fn keeps(&self, name: &str) -> bool {
-        let has = |names: &[String]| names.iter().any(|own| own == name);
+        let has = |names: &[String]| names.iter().any(|other_name| other_name == name);
         match self.by.is_empty() {
             true => !has(&self.without),
             false => name == NAME || has(&self.by),
@@ -189,7 +191,7 @@ impl AggregationRule {
         }
         let mut name = format!("{metric}:{}", self.interval_text);
         for (word, list) in [("_by", &self.by), ("_without", &self.without)] {
-            for (index, label) in list.iter().filter(|own| *own != NAME).enumerate() {
+            for (index, label) in list.iter().filter(|name| *name != NAME).enumerate() {
                 name.extend([if index == 0 { word } else { "" }, "_", label]);
             }
         }
@@ -251,7 +253,11 @@ mod tests {
 
     #[test]
     fn outputs_are_listed_in_the_order_of_their_numbers() {
-        assert!(Output::ALL.iter().all(|(one, name)| one.name() == *name));
+        assert!(
+            Output::ALL
+                .iter()
+                .all(|(output, name)| output.name() == *name)
+        );
     }
 
     #[test]

@@ -4,7 +4,7 @@
 //! letters, digits and underscores, so `$1x` means `${1x}`. An unknown group expands to nothing.
 //! `$$` is a literal `$`, and so is a `$` that starts no reference.
 
-use super::limit::{Excess, Room};
+use super::limit::{LimitExceeded, RemainingBudget};
 use regex_automata::meta::Regex;
 
 /// A compiled replacement.
@@ -62,9 +62,9 @@ impl Template {
     pub(super) fn expand<'a>(
         &'a self,
         group: impl Fn(usize) -> &'a str + Copy,
-        room: &mut Room,
-    ) -> Result<String, Excess> {
-        room.join(self.parts.iter().map(move |part| match part {
+        allowance: &mut RemainingBudget,
+    ) -> Result<String, LimitExceeded> {
+        allowance.join(self.parts.iter().map(move |part| match part {
             Part::Text(text) => text,
             Part::Group(index) => group(*index),
         }))

@@ -376,10 +376,8 @@ fn expressions_mean_what_they_mean_in_re2() {
 #[test]
 fn rules_are_equal_by_content() {
     let config = || replace("a", "(.+)", "t", "y");
-    let (a, b) = (
-        Rules::new(vec![config()]).unwrap(),
-        Rules::new(vec![config()]).unwrap(),
-    );
+    let a = Rules::new(vec![config()]).unwrap();
+    let b = Rules::new(vec![config()]).unwrap();
     assert_eq!(a, b);
     assert_eq!(a, a.clone());
     assert_ne!(a, Rules::default());

@@ -56,7 +56,10 @@ pub(super) fn parse(text: &str) -> Result<Vec<Vec<Filter>>, String> {
         alternatives.push(Vec::new());
     }
     let all = metric.iter().chain(alternatives.iter().flatten());
-    if (all.filter_map(Filter::metric)).any(|name| name.len() > NAME_BYTES_MAX) {
+    if all
+        .filter_map(Filter::metric)
+        .any(|name| name.len() > NAME_BYTES_MAX)
+    {
         return Err(format!("a metric name has over {NAME_BYTES_MAX} bytes"));
     }
     for filters in &mut alternatives {
@@ -91,7 +94,8 @@ struct Parser<'a> {
 impl Parser<'_> {
     /// Parses from after `{` to after `}`.
     fn alternatives(&mut self) -> Result<Vec<Vec<Filter>>, String> {
-        let (mut all, mut filters) = (Vec::new(), Vec::new());
+        let mut all = Vec::new();
+        let mut filters = Vec::new();
         if self.eat("}") {
             return Ok(all);
         }

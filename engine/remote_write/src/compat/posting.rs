@@ -2,7 +2,7 @@
 
 use crate::post::{Poster, PosterReply};
 use crate::queue::Request;
-use crate::queue::outgoing::Outgoing;
+use crate::queue::outgoing::OutgoingRequest;
 use std::pin::Pin;
 use tokio::sync::mpsc;
 
@@ -31,8 +31,12 @@ impl Poster {
     ) -> Pin<Box<dyn Future<Output = ()> + Send>> {
         let poster = self.share(shards);
         let has_tenants = poster.has_tenants();
-        let open =
-            move |one: ShardRequest| (one.shard, Outgoing::unframed(one.request, has_tenants));
+        let open = move |request: ShardRequest| {
+            (
+                request.shard,
+                OutgoingRequest::unframed(request.request, has_tenants),
+            )
+        };
         Box::pin(poster.post_all(requests, open, false))
     }
 }

@@ -119,12 +119,12 @@ impl Compressor {
         self.is_used = true;
         if compression == Compression::Zstd {
             let zstd = self.zstd.get_or_insert_with(zstd_context);
-            // Room for the worst case is made only for a request that needs it.
+            // Space for the worst case is reserved only for a request that needs it.
             let is_done = [raw.len() / 4, zstd_safe::compress_bound(raw.len())]
                 .iter()
-                .any(|room| {
+                .any(|capacity| {
                     self.scratch.clear();
-                    self.scratch.reserve_exact(*room);
+                    self.scratch.reserve_exact(*capacity);
                     zstd.compress_to_buffer(raw, &mut self.scratch).is_ok()
                 });
             assert!(is_done, "BUG: libzstd failed to compress a request");
@@ -144,10 +144,12 @@ impl Compressor {
     pub(crate) fn gzip(&mut self, raw: &[u8]) -> Bytes {
         self.is_used = true;
         let level = libdeflater::CompressionLvl::new(1).expect("BUG: libdeflate has no level 1");
-        let gzip = (self.gzip).get_or_insert_with(|| libdeflater::Compressor::new(level));
-        let rooms = [raw.len() / 4, gzip.gzip_compress_bound(raw.len())];
-        let len = rooms.into_iter().find_map(|room| {
-            self.scratch.resize(room.max(self.scratch.len()), 0);
+        let gzip = self
+            .gzip
+            .get_or_insert_with(|| libdeflater::Compressor::new(level));
+        let capacities = [raw.len() / 4, gzip.gzip_compress_bound(raw.len())];
+        let len = capacities.into_iter().find_map(|capacity| {
+            self.scratch.resize(capacity.max(self.scratch.len()), 0);
             gzip.gzip_compress(raw, &mut self.scratch).ok()
         });
         let len = len.expect("BUG: libdeflate failed to compress a request");
@@ -208,10 +210,8 @@ mod tests {
                 let body = compressor.compress(&raw, compression);
                 assert!(uncompress(&body, compression) == raw);
             }
-            let (body, encoding) = (
-                compressor.gzip(&raw),
-                ringscrape_model::otlp::Encoding::Gzip,
-            );
+            let body = compressor.gzip(&raw);
+            let encoding = ringscrape_model::otlp::Encoding::Gzip;
             assert!(crate::otlp::body::uncompress(&body, encoding, raw.len()) == Some(raw));
         }
     }

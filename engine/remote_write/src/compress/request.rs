@@ -6,10 +6,10 @@ use super::snappy::SnappyStream;
 use super::template::Template;
 pub use super::template::Uses;
 use super::v2::request::{SymbolRequest, compress_symbols};
-pub(crate) use super::writer::Stop;
+pub(crate) use super::writer::StopPolicy;
 use super::writer::{Relabelled, Writer};
 use super::zstd::ZstdStream;
-use crate::encode::merged::Merged;
+use crate::encode::merged::MergeStats;
 use crate::encode::{Counts, Options, TargetLabels};
 use bytes::Bytes;
 use ringscrape_wal::definition::Block;
@@ -114,7 +114,8 @@ impl OpenRequest {
             scrape,
             target,
             range,
-            (options, Stop::SoonAfter),
+            options,
+            StopPolicy::SoonAfter,
             &mut template,
         )
     }
@@ -125,13 +126,14 @@ impl OpenRequest {
         scrape: &Scrape,
         target: &TargetLabels,
         range: Range<u32>,
-        (options, stop): (Options, Stop),
+        options: Options,
+        stop: StopPolicy,
         template: &mut dyn FnMut(&Arc<Block>) -> Template,
     ) -> Counts {
         let block = &mut |block: &Arc<Block>| template(block).block;
         match &mut self.body {
-            Body::Snappy(writer) => writer.write(scrape, target, range, (options, stop), block),
-            Body::Zstd(writer) => writer.write(scrape, target, range, (options, stop), block),
+            Body::Snappy(writer) => writer.write(scrape, target, range, options, stop, block),
+            Body::Zstd(writer) => writer.write(scrape, target, range, options, stop, block),
             Body::Symbols(request, _) => request.encode(scrape, target, range, options, template),
         }
     }
@@ -143,7 +145,7 @@ impl OpenRequest {
         target: &TargetLabels,
         len_max: usize,
         relabelled: Relabelled<'_>,
-    ) -> Option<Merged> {
+    ) -> Option<MergeStats> {
         match &mut self.body {
             Body::Snappy(writer) => writer.write_merged(scrapes, target, len_max, relabelled),
             Body::Zstd(writer) => writer.write_merged(scrapes, target, len_max, relabelled),

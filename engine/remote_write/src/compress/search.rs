@@ -2,7 +2,8 @@
 //! table.
 //!
 //! The window holds only the bytes that are searched. In the body, series that are written in other
-//! ways may lie between them, so the window is made of *stretches*, and no match leaves its own.
+//! ways may lie between them, so the window is made of *stretches*, and no match crosses the end of
+//! its stretch.
 
 use super::sink::Sink;
 use ringscrape_base::prefetch::prefetch;
@@ -15,17 +16,17 @@ const BYTES_PER_SLOT: usize = 32;
 /// The shortest match that is worth its sequence, at a repeated offset and at a new one.
 const REPEAT_LEN_MIN: usize = 4;
 const MATCH_LEN_MIN: usize = 6;
-/// Matches that are used only once are searched in haste: they have to be this long, and after
-/// every `1 << SKIP_LOG` literals in a row, one more position is passed over.
-const HASTY_LEN_MIN: usize = 11;
+/// Matches that are used only once get a fast search: they have to be this long, and after every `1
+/// << SKIP_LOG` literals in a row, one more position is skipped.
+const FAST_MATCH_LEN_MIN: usize = 11;
 const SKIP_LOG: u32 = 3;
-/// A series ends with a value and a timestamp, in which a search seldom finds a match. So if one
-/// ends this far from the series' end, a hasty search goes on in the timestamp's last bytes.
+/// A series ends with a value and a timestamp, in which a search seldom finds a match. So if a
+/// match ends this far from the series' end, a fast search resumes in the timestamp's last bytes.
 const SAMPLE_FROM_END: RangeInclusive<usize> = 3..=15;
-/// How much longer than one at a repeated offset a match has to be.
+/// How many bytes longer a match at a new offset has to be than one at a repeated offset.
 const OFFSET_BYTES: usize = 2;
 /// A window whose capacity is above this is freed when a request uses only a quarter of it.
-const KEPT_BYTES: usize = 64 << 10;
+const WINDOW_KEPT_BYTES: usize = 64 << 10;
 
 /// A part of the window that is contiguous in the body too.
 #[derive(Debug, Clone, Copy)]
@@ -41,7 +42,7 @@ struct Stretch {
 pub(super) struct Match {
     pub(super) start: usize,
     pub(super) end: usize,
-    /// The offset in the body.
+    /// The match's offset, measured in the body.
     pub(super) distance: usize,
 }
 
@@ -57,7 +58,7 @@ pub(super) struct Search {
     /// The offsets of the latest two matches within the current stretch.
     repeats: [usize; 2],
     /// The size of the window before the latest `clear`.
-    used: usize,
+    previous_len: usize,
 }
 
 impl Search {
@@ -78,10 +79,11 @@ impl Search {
     pub(super) fn clear(&mut self) {
         let used = self.window.len();
         self.window.clear();
-        if self.window.capacity() > KEPT_BYTES.max(4 * used) {
-            self.window.shrink_to(KEPT_BYTES.max(2 * used));
+        if self.window.capacity() > WINDOW_KEPT_BYTES.max(4 * used) {
+            self.window.shrink_to(WINDOW_KEPT_BYTES.max(2 * used));
         }
-        (self.done, self.used) = (0, used);
+        self.done = 0;
+        self.previous_len = used;
         self.stretches.clear();
     }
 
@@ -101,7 +103,7 @@ impl Search {
         }
     }
 
-    /// Replaces `out` with the matches of the input, and returns that.
+    /// Replaces `out` with the matches of the input, and returns the input.
     pub(super) fn list_matches(&mut self, out: &mut Vec<Match>) -> &[u8] {
         out.clear();
         self.search::<false>(0, |_, found| out.push(found));
@@ -110,12 +112,13 @@ impl Search {
 
     /// Calls `take` with each match of the pending bytes. See `Stretch` for `shift`.
     #[inline(never)]
-    fn search<const IS_HASTY: bool>(&mut self, shift: usize, mut take: impl FnMut(&[u8], Match)) {
+    fn search<const IS_FAST: bool>(&mut self, shift: usize, mut take: impl FnMut(&[u8], Match)) {
         let start = self.done;
         // One pass brings the table into the CPU's cache far faster than single accesses do.
         if start == 0 {
             self.table.clear();
-            let slots = (self.used.max(self.window.len()) / BYTES_PER_SLOT).next_power_of_two();
+            let slots =
+                (self.previous_len.max(self.window.len()) / BYTES_PER_SLOT).next_power_of_two();
             self.table.resize(slots.clamp(SLOTS_MIN, SLOTS_MAX), 0);
         } else if self.pending_len() >= self.table.len() / 4 {
             self.table.chunks(1 << 10).for_each(prefetch);
@@ -124,19 +127,22 @@ impl Search {
             self.stretches.push(Stretch { start, shift });
             self.repeats = [0; 2];
         }
-        let (window, table) = (&self.window[..], &mut self.table[..]);
+        let window = &self.window[..];
+        let table = &mut self.table[..];
         let current = self.stretches[self.stretches.len() - 1];
         let mut repeats = self.repeats;
         // The latest match is held back, because the next one may turn out to cover it.
         let mut held = Match::default();
-        let (mut written, mut at) = (start, start);
-        (held.start, held.end) = (start, start);
-        // It is kept unless the next one leaves fewer of its bytes than this.
-        let uncovered_min = if IS_HASTY { 2 } else { REPEAT_LEN_MIN };
+        let mut written = start;
+        let mut at = start;
+        held.start = start;
+        held.end = start;
+        // The held match is kept unless the next one leaves fewer of its bytes uncovered than this.
+        let uncovered_min = if IS_FAST { 2 } else { REPEAT_LEN_MIN };
         let mut series_end = start;
         loop {
             let mut literals_start = held.end;
-            if IS_HASTY {
+            if IS_FAST {
                 while series_end <= at {
                     series_end = end_of_series(window, series_end);
                 }
@@ -145,36 +151,38 @@ impl Search {
                     literals_start = at;
                 }
             }
-            let next = scan::<IS_HASTY>(window, table, (&mut at, literals_start), repeats);
+            let next = scan::<IS_FAST>(window, table, &mut at, literals_start, repeats);
             let Some((word, source)) = next else {
                 break;
             };
             let equal = |source: usize| {
                 word_at(window, source).map_or(0, |old| (old ^ word).trailing_zeros() as usize / 8)
             };
-            let (mut len, mut from, mut stretch) = (0, 0, current);
+            let mut len = 0;
+            let mut from = 0;
+            let mut stretch = current;
             for repeat in repeats {
                 if repeat > 0 && equal(at - repeat) >= REPEAT_LEN_MIN {
-                    (len, from) = (
-                        common_len(&window[at - repeat..], &window[at..]),
-                        at - repeat,
-                    );
+                    len = common_len(&window[at - repeat..], &window[at..]);
+                    from = at - repeat;
                     break;
                 }
             }
             // A longer match elsewhere would displace an offset that the next series repeats.
-            let is_enough = IS_HASTY && len > 0;
+            let is_enough = IS_FAST && len > 0;
             let is_likely = (source < at) & (source != from) & !is_enough;
             if is_likely && equal(source) >= MATCH_LEN_MIN {
                 let (of, end) = stretch_of(&self.stretches, source, window.len());
                 let own = common_len(&window[source..end], &window[at..]);
-                let len_min = if IS_HASTY {
-                    HASTY_LEN_MIN
+                let len_min = if IS_FAST {
+                    FAST_MATCH_LEN_MIN
                 } else {
                     MATCH_LEN_MIN
                 };
                 if own >= len_min && own > len + OFFSET_BYTES {
-                    (len, from, stretch) = (own, source, of);
+                    len = own;
+                    from = source;
+                    stretch = of;
                 }
             }
             if len == 0 {
@@ -203,23 +211,25 @@ impl Search {
         if held.start < held.end {
             take(window, held);
         }
-        (self.done, self.repeats) = (window.len(), repeats);
+        self.done = window.len();
+        self.repeats = repeats;
     }
 }
 
 /// Moves `at` on to where a match may begin, and enters the positions on the way into the table.
 /// Returns the word there and the position that the table had for it, which may be any number.
 #[inline(always)]
-fn scan<const IS_HASTY: bool>(
+fn scan<const IS_FAST: bool>(
     window: &[u8],
     table: &mut [u32],
-    (at, literals_start): (&mut usize, usize),
+    at: &mut usize,
+    literals_start: usize,
     repeats: [usize; 2],
 ) -> Option<(u64, usize)> {
     let mask = table.len().checked_sub(1)?;
     loop {
         let word = word_at(window, *at)?;
-        let (slot, tag) = hash(if IS_HASTY {
+        let (slot, tag) = hash(if IS_FAST {
             word
         } else {
             word << (64 - 8 * MATCH_LEN_MIN)
@@ -233,7 +243,7 @@ fn scan<const IS_HASTY: bool>(
         if repeats_at(repeats[0]) || repeats_at(repeats[1]) {
             return Some((word, usize::MAX));
         }
-        *at += 1 + usize::from(IS_HASTY) * ((*at - literals_start) >> SKIP_LOG);
+        *at += 1 + usize::from(IS_FAST) * ((*at - literals_start) >> SKIP_LOG);
     }
 }
 
@@ -299,7 +309,9 @@ pub(super) fn common_suffix(mut old: &[u8], mut new: &[u8]) -> usize {
         if different != 0 {
             return len + different.leading_zeros() as usize / 8;
         }
-        (old, new, len) = (a.0, b.0, len + 8);
+        old = a.0;
+        new = b.0;
+        len += 8;
     }
     let rest = old.iter().rev().zip(new.iter().rev());
     len + rest.take_while(|(old, new)| old == new).count()

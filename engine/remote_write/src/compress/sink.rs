@@ -5,11 +5,12 @@ use bytes::Bytes;
 /// The shortest match that a sink takes.
 pub(super) const COPY_LEN_MIN: usize = 3;
 /// Literals of up to this many bytes are copied with one store, if their source is as long.
-pub(super) const PART_LEN: usize = 32;
+pub(super) const WIDE_COPY_LEN: usize = 32;
 
-/// The end of a match, in a list of them. The bytes that the matches leave out are literals.
+/// The end of a match in a list of matches, also called a *mark*. The bytes that the matches leave
+/// out are literals.
 #[derive(Debug, Clone, Copy, Default)]
-pub(super) struct Mark {
+pub(super) struct MatchEnd {
     /// The number of bytes up to here, and of literals among them.
     pub(super) end: u32,
     pub(super) literals: u32,
@@ -17,7 +18,7 @@ pub(super) struct Mark {
     pub(super) distance: u32,
 }
 
-impl Mark {
+impl MatchEnd {
     /// The numbers of literals and of matched bytes since the mark `before`.
     #[inline(always)]
     pub(super) fn lens(&self, before: &Self) -> (u32, u32) {
@@ -55,8 +56,8 @@ pub(super) trait Sink {
     fn copy(&mut self, len: usize, distance: usize);
 
     /// Writes the literals and matches from the first of `marks`, which must exist, to the last.
-    /// `Mark::literals` is an offset in `literals`.
-    fn marks(&mut self, marks: &[Mark], literals: &[u8]);
+    /// `MatchEnd::literals` is an offset in `literals`.
+    fn write_marks(&mut self, marks: &[MatchEnd], literals: &[u8]);
 
     /// Discards all that has been written.
     fn clear(&mut self);
@@ -73,7 +74,7 @@ pub(super) struct Buffer {
 }
 
 /// The number of slack bytes that `reserve` guarantees after the end of the buffer.
-const ROOM: usize = 64;
+const SLACK_BYTES: usize = 64;
 
 impl Buffer {
     #[inline]
@@ -85,8 +86,8 @@ impl Buffer {
         &self.bytes[..self.len]
     }
 
-    /// Returns the contents, followed by at least `ROOM` unused bytes with arbitrary values.
-    pub(super) fn with_room(&mut self) -> &[u8] {
+    /// Returns the contents, followed by at least `SLACK_BYTES` unused bytes with arbitrary values.
+    pub(super) fn padded(&mut self) -> &[u8] {
         self.reserve(0);
         &self.bytes
     }
@@ -107,17 +108,19 @@ impl Buffer {
         self.bytes[at] = byte;
     }
 
-    /// Makes room for `more` bytes, plus `ROOM` bytes of slack.
+    /// Reserves `more` bytes, plus `SLACK_BYTES`.
     #[inline]
     pub(super) fn reserve(&mut self, more: usize) {
-        if self.bytes.len() < self.len + more + ROOM {
+        if self.bytes.len() < self.len + more + SLACK_BYTES {
             self.grow(more);
         }
     }
 
     #[cold]
     fn grow(&mut self, more: usize) {
-        let len = (self.len + more + ROOM).max(self.bytes.len() * 2).max(4096);
+        let len = (self.len + more + SLACK_BYTES)
+            .max(self.bytes.len() * 2)
+            .max(4096);
         self.bytes.resize(len, 0);
     }
 
@@ -133,20 +136,20 @@ impl Buffer {
         self.len += len;
     }
 
-    /// Appends the low `len` (at most 8) bytes of `word`; there must be room.
+    /// Appends the low `len` (at most 8) bytes of `word`; the space must be reserved.
     #[inline]
     pub(super) fn put_word(&mut self, word: u64, len: usize) {
         self.bytes[self.len..self.len + 8].copy_from_slice(&word.to_le_bytes());
         self.len += len;
     }
 
-    /// Appends `bytes[..len]`, with one fixed-size copy if possible (see `PART_LEN`).
+    /// Appends `bytes[..len]`, with one fixed-size copy if possible (see `WIDE_COPY_LEN`).
     #[inline]
     pub(super) fn put_part(&mut self, bytes: &[u8], len: usize) {
-        match bytes.first_chunk::<PART_LEN>() {
-            Some(wide) if len <= PART_LEN => {
-                self.reserve(PART_LEN);
-                self.bytes[self.len..self.len + PART_LEN].copy_from_slice(wide);
+        match bytes.first_chunk::<WIDE_COPY_LEN>() {
+            Some(wide) if len <= WIDE_COPY_LEN => {
+                self.reserve(WIDE_COPY_LEN);
+                self.bytes[self.len..self.len + WIDE_COPY_LEN].copy_from_slice(wide);
                 self.len += len;
             }
             _ => self.put(&bytes[..len]),

@@ -2,7 +2,7 @@
 //!
 //! Source: google/snappy, `format_description.txt`.
 
-use super::sink::{Buffer, Mark, Sink};
+use super::sink::{Buffer, MatchEnd, Sink};
 use crate::encode::wire::{put_varint, varint_len};
 use bytes::Bytes;
 
@@ -13,8 +13,8 @@ const MATCH_LEN_MAX: usize = 4 * COPY_LEN_MAX;
 /// The longest literal that is copied with one store.
 const SHORT_LEN_MAX: usize = 16;
 
-/// Bytes to write to, so many that a store at any `u8` needs no check.
-type Room = [u8; 256 + 8];
+/// An output window that is large enough that a store at any `u8` offset needs no bounds check.
+type OutputWindow = [u8; 256 + 8];
 
 /// How a copy element is encoded.
 #[derive(Debug, Clone, Copy)]
@@ -42,7 +42,11 @@ const fn elements(offset_bits: u32) -> [Element; COPY_LEN_MAX] {
     while len <= COPY_LEN_MAX as u8 {
         let own = &mut all[len as usize - 1];
         match (offset_bits, len) {
-            (11, 4..12) => (own.tag, own.offset_mask, own.size) = (1 | (len - 4) << 2, 0xe0, 2),
+            (11, 4..12) => {
+                own.tag = 1 | (len - 4) << 2;
+                own.offset_mask = 0xe0;
+                own.size = 2;
+            }
             _ => own.tag |= (len - 1) << 2,
         }
         len += 1;
@@ -123,12 +127,17 @@ impl SnappyStream {
     /// Writes the pending match.
     #[inline(always)]
     fn end_match(&mut self) {
-        let (mut left, distance) = (self.match_len, self.match_distance as u32);
-        (self.match_len, self.match_distance) = (0, 0);
+        let mut left = self.match_len;
+        let distance = self.match_distance as u32;
+        self.match_len = 0;
+        self.match_distance = 0;
         while left > 0 {
             let len = left.min(MATCH_LEN_MAX);
-            let room = self.elements.spare(size_of::<Room>()).first_chunk_mut();
-            let size = put_match(room.expect("BUG: no room"), 0, len, distance);
+            let space = self
+                .elements
+                .spare(size_of::<OutputWindow>())
+                .first_chunk_mut();
+            let size = put_match(space.expect("BUG: no space for a match"), 0, len, distance);
             self.elements.advance(size);
             left -= len;
         }
@@ -136,13 +145,14 @@ impl SnappyStream {
 
     /// Writes marks after the first, as long as their literals and matches are short. Returns how
     /// many. Nothing may be pending.
-    fn short_marks(&mut self, marks: &[Mark], literals: &[u8]) -> usize {
-        let out = self.elements.spare(size_of::<Room>());
-        let (mut at, mut count) = (0, 0);
+    fn short_marks(&mut self, marks: &[MatchEnd], literals: &[u8]) -> usize {
+        let out = self.elements.spare(size_of::<OutputWindow>());
+        let mut at = 0;
+        let mut count = 0;
         for (before, mark) in marks.iter().zip(&marks[1..]) {
             let (literal_len, match_len) = mark.lens(before);
             let from = before.literals as usize;
-            let (true, true, Some(wide), Some(room)) = (
+            let (true, true, Some(wide), Some(space)) = (
                 literal_len as usize <= SHORT_LEN_MAX,
                 match_len as usize <= MATCH_LEN_MAX,
                 literals.get(from..from + SHORT_LEN_MAX),
@@ -150,11 +160,12 @@ impl SnappyStream {
             ) else {
                 break;
             };
-            let (room, len): (&mut Room, _) = (room, literal_len as u8);
-            room[0] = len.wrapping_sub(1) << 2;
-            room[1..=SHORT_LEN_MAX].copy_from_slice(wide);
+            let space: &mut OutputWindow = space;
+            let len = literal_len as u8;
+            space[0] = len.wrapping_sub(1) << 2;
+            space[1..=SHORT_LEN_MAX].copy_from_slice(wide);
             at += put_match(
-                room,
+                space,
                 len + u8::from(len > 0),
                 match_len as usize,
                 mark.distance,
@@ -170,17 +181,15 @@ impl SnappyStream {
 /// Writes a match at `at`, as elements of the greatest length and a last one, and returns its end.
 /// It has no branches, because lengths and offsets cannot be predicted.
 #[inline(always)]
-fn put_match(room: &mut Room, at: u8, len: usize, distance: u32) -> usize {
+fn put_match(space: &mut OutputWindow, at: u8, len: usize, distance: u32) -> usize {
     debug_assert!((1..=MATCH_LEN_MAX).contains(&len));
     let elements = &ELEMENTS[usize::from(distance >= 1 << 11) + usize::from(distance >= 1 << 16)];
-    let (full, last) = (
-        ((len - 1) / COPY_LEN_MAX) as u8,
-        &elements[(len - 1) % COPY_LEN_MAX],
-    );
+    let full = ((len - 1) / COPY_LEN_MAX) as u8;
+    let last = &elements[(len - 1) % COPY_LEN_MAX];
     let mut put = |index: u8, tag: u8| {
         let at = usize::from(at + index * last.full_size);
         let element = u64::from(distance) << 8 | u64::from(tag);
-        room[at..at + 8].copy_from_slice(&element.to_le_bytes());
+        space[at..at + 8].copy_from_slice(&element.to_le_bytes());
         at
     };
     for index in 0..3 {
@@ -228,9 +237,9 @@ impl Sink for SnappyStream {
         self.len += len;
     }
 
-    fn marks(&mut self, mut marks: &[Mark], literals: &[u8]) {
+    fn write_marks(&mut self, mut marks: &[MatchEnd], literals: &[u8]) {
         while let [before, first, ..] = marks {
-            // The first joins what is pending, or is long.
+            // The first mark goes the slow way: it may join the pending match, or be long.
             let (literal_len, match_len) = first.lens(before);
             self.literal_part(&literals[before.literals as usize..], literal_len as usize);
             self.copy(match_len as usize, first.distance as usize);
@@ -241,7 +250,10 @@ impl Sink for SnappyStream {
 
     fn clear(&mut self) {
         self.elements.clear();
-        (self.literal, self.match_len, self.match_distance, self.len) = (0, 0, 0, 0);
+        self.literal = 0;
+        self.match_len = 0;
+        self.match_distance = 0;
+        self.len = 0;
     }
 
     fn finish(&mut self) -> Bytes {
@@ -265,22 +277,24 @@ mod tests {
         let random = |at: u32| xxhash_rust::xxh3::xxh3_64(&at.to_le_bytes()) as u8;
         let literals = Vec::from_iter((0..70_000).map(random));
         for distance in [1, 255, 256, 2_047, 2_048, 65_535, 65_536, 70_000] {
-            let (mut stream, mut plain) = (SnappyStream::default(), literals.clone());
+            let mut stream = SnappyStream::default();
+            let mut plain = literals.clone();
             stream.literal(&literals);
-            let (mut marks, mut used) = (vec![Mark::default()], 0);
+            let mut marks = vec![MatchEnd::default()];
+            let mut used = 0;
             for match_len in 3..600 {
                 for literal_len in [0, 1, SHORT_LEN_MAX, SHORT_LEN_MAX + 1, 2] {
                     plain.extend(&literals[used..used + literal_len]);
                     used += literal_len;
                     (0..match_len).for_each(|_| plain.push(plain[plain.len() - distance]));
-                    marks.push(Mark {
+                    marks.push(MatchEnd {
                         end: (plain.len() - literals.len()) as u32,
                         literals: used as u32,
                         distance: distance as u32,
                     });
                 }
             }
-            stream.marks(&marks, &literals[..used]);
+            stream.write_marks(&marks, &literals[..used]);
             let decoded = snap::raw::Decoder::new().decompress_vec(&stream.finish());
             assert!(decoded.unwrap() == plain, "{distance}");
         }

@@ -4,13 +4,13 @@
 //! **Invariant**: the body decompresses to the bytes that `encode::encode` writes, whatever is
 //! cached (see `tests/compress.rs`).
 
-use super::dictionary::{Dictionary, Known, SeriesId};
-use super::like::{LikeScrapes, Plain};
-use super::recorded::{Key, Recorder, Recordings, Samples, Scratch, TIMESTAMPS_MS};
+use super::dictionary::{BlockSizes, Dictionary, SeriesId};
+use super::recorded::{Recorder, RecordingKey, Recordings, Samples, Scratch, TIMESTAMPS_MS};
 use super::search::Search;
+use super::similar::{PlainScrape, SimilarScrapes};
 use super::sink::Sink;
-use crate::encode::merged::{Merged, encode_merged};
-use crate::encode::{Counts, Encoder, Options, TargetLabels, clip};
+use crate::encode::merged::{MergeStats, encode_merged};
+use crate::encode::{Counts, Encoder, Options, TargetLabels, clip_run};
 use bytes::Bytes;
 use ringscrape_wal::definition::{Block, Route};
 use ringscrape_wal::scrape::Scrape;
@@ -20,13 +20,15 @@ use std::mem::take;
 use std::ops::Range;
 use std::sync::Arc;
 
-/// A scrape uses the dictionary if one of this many series is common.
+/// A scrape uses the dictionary if at least one in this many of its series is common to many
+/// targets.
 const COMMON_ONE_IN: usize = 5;
-/// Fewer series are not recorded. They gain too much by copying from the rest of the body.
+/// Fewer series than this are not recorded, because they compress much better by copying from the
+/// rest of the body.
 const RECORDED_SERIES_MIN: usize = 128;
 /// A recording ends before a block that may take it beyond this many series. When one of its series
 /// changes, all are searched again.
-const RECORDED_SERIES_SOFT: usize = 1_800;
+const RECORDED_SERIES_SOFT_MAX: usize = 1_800;
 /// The most bytes of a series besides its labels.
 const SERIES_BYTES_MAX: usize = 32;
 
@@ -35,19 +37,19 @@ pub(super) type Relabelled<'a> = &'a mut dyn FnMut(&Arc<Block>) -> Option<Arc<Bl
 
 /// Where writing stops for `Options::bytes_max`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Stop {
+pub(crate) enum StopPolicy {
     /// Where `encode::encode` stops.
     SoonAfter,
-    /// Before a recording that does not fit, if the body is more than half full. The parts of a
-    /// recording would have to be searched.
+    /// Before a recording that does not fit, if the body is more than half full. A recording cannot
+    /// be split, so its series would have to be searched.
     MaybeBefore,
 }
 
 /// Why some parts were not written.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Unwritten {
+enum NotWrittenCause {
     NotCached,
-    NoRoom,
+    OutOfSpace,
 }
 
 /// The samples of one run of a scrape that are to be written.
@@ -71,8 +73,9 @@ impl Part<'_> {
 /// Consecutive parts that are written in one way.
 #[derive(Debug)]
 enum Section<'a> {
-    /// With the index of the first series' number in a list.
-    Known(&'a Part<'a>, Known, usize),
+    /// Written from the dictionary. The last field is the index of the first series' number in the
+    /// list of ids.
+    Dictionary(&'a Part<'a>, BlockSizes, usize),
     Recorded(&'a [Part<'a>]),
     Searched(&'a Part<'a>),
 }
@@ -81,13 +84,13 @@ enum Section<'a> {
 #[derive(Debug, Default)]
 pub(super) struct Writer<S> {
     sink: S,
-    like: LikeScrapes,
+    similar: SimilarScrapes,
     dictionary: Dictionary,
     search: Search,
     recordings: Recordings,
     /// The number of series in the body.
     series: usize,
-    /// These are kept for their capacity.
+    /// Buffers that are kept to reuse their allocations.
     recorder: Recorder,
     scratch: Scratch,
     ids: Vec<SeriesId>,
@@ -102,7 +105,7 @@ impl<S: Sink> Writer<S> {
     }
 
     pub(super) fn memory_bytes(&self) -> usize {
-        self.like.memory_bytes()
+        self.similar.memory_bytes()
             + self.recordings.memory_bytes()
             + self.dictionary.memory_bytes()
             + self.search.memory_bytes()
@@ -112,12 +115,12 @@ impl<S: Sink> Writer<S> {
         self.recordings.sweep();
         self.dictionary.sweep();
         self.recorder = Recorder::default();
-        self.like = LikeScrapes::default();
+        self.similar = SimilarScrapes::default();
     }
 
     pub(super) fn clear(&mut self) {
         self.sink.clear();
-        self.like.start_request();
+        self.similar.start_request();
         self.dictionary.start_request(take(&mut self.series));
         self.search.clear();
     }
@@ -136,7 +139,7 @@ impl<S: Sink> Writer<S> {
         target: &TargetLabels,
         len_max: usize,
         relabelled: Relabelled<'_>,
-    ) -> Option<Merged> {
+    ) -> Option<MergeStats> {
         let merged = encode_merged(self.search.input(), scrapes, target, len_max, relabelled)?;
         self.series += merged.samples.iter().sum::<u32>() as usize;
         Some(merged)
@@ -148,7 +151,8 @@ impl<S: Sink> Writer<S> {
         scrape: &Scrape,
         target: &TargetLabels,
         range: Range<u32>,
-        (options, stop): (Options, Stop),
+        options: Options,
+        stop: StopPolicy,
         relabelled: Relabelled<'_>,
     ) -> Counts {
         self.series += range.len();
@@ -160,7 +164,7 @@ impl<S: Sink> Writer<S> {
         let is_common = S::REPEATS_OFFSETS && parts.iter().all(|part| part.is_common);
         let stamp = encoder.stamp.clone();
         let values = is_common.then(|| encoder.plain_values(range.clone()));
-        let plain = values.flatten().map(|values| Plain {
+        let plain = values.flatten().map(|values| PlainScrape {
             runs: parts.iter().map(|part| (&**part.block, part.entries())),
             target,
             stamp: &stamp,
@@ -168,7 +172,7 @@ impl<S: Sink> Writer<S> {
         });
         let copied = plain
             .as_ref()
-            .and_then(|plain| self.like.write(&mut self.sink, plain, len_end - start));
+            .and_then(|plain| self.similar.write(&mut self.sink, plain, len_end - start));
         let stopped = match copied {
             Some(written) => {
                 encoder.count(written, range.len() as u32 - written, scrape.timestamp_ms);
@@ -177,7 +181,7 @@ impl<S: Sink> Writer<S> {
             None => self.write_parts(&mut encoder, &parts, len_end, stop),
         };
         if let Some(plain) = plain.filter(|_| stopped.is_none()) {
-            self.like.keep(&plain, start..self.sink.len());
+            self.similar.remember(&plain, start..self.sink.len());
         }
         encoder.finish(stopped.unwrap_or(range.end))
     }
@@ -188,7 +192,7 @@ impl<S: Sink> Writer<S> {
         encoder: &mut Encoder<'_>,
         parts: &[Part<'_>],
         len_end: usize,
-        stop: Stop,
+        stop: StopPolicy,
     ) -> Option<u32> {
         let mut ids = take(&mut self.ids);
         let sections = self.sections(encoder, parts, &mut ids);
@@ -198,24 +202,27 @@ impl<S: Sink> Writer<S> {
                 .dictionary
                 .start_scrape(self.len(), timestamp_ms, encoder.target);
         let stopped = sections.into_iter().find_map(|section| {
-            let room = len_end.saturating_sub(self.len());
+            let capacity = len_end.saturating_sub(self.len());
             let (parts, written) = match section {
-                Section::Recorded(parts) => (parts, self.write_recorded(encoder, parts, room)),
-                Section::Known(part, known, first) if has_ids => {
-                    let known = (known, &ids[first..][..part.positions.len()]);
-                    let written = self.write_known(encoder, part, known, room);
+                Section::Recorded(parts) => (parts, self.write_recorded(encoder, parts, capacity)),
+                Section::Dictionary(part, known, first) if has_ids => {
+                    let part_ids = &ids[first..][..part.positions.len()];
+                    let written =
+                        self.write_from_dictionary(encoder, part, known, part_ids, capacity);
                     (
                         std::slice::from_ref(part),
-                        written.ok_or(Unwritten::NotCached),
+                        written.ok_or(NotWrittenCause::NotCached),
                     )
                 }
-                Section::Known(part, ..) | Section::Searched(part) => {
-                    (std::slice::from_ref(part), Err(Unwritten::NotCached))
+                Section::Dictionary(part, ..) | Section::Searched(part) => {
+                    (std::slice::from_ref(part), Err(NotWrittenCause::NotCached))
                 }
             };
             match written {
                 Ok(()) => None,
-                Err(Unwritten::NoRoom) if stop == Stop::MaybeBefore && self.len() > room => {
+                Err(NotWrittenCause::OutOfSpace)
+                    if stop == StopPolicy::MaybeBefore && self.len() > capacity =>
+                {
                     Some(parts[0].positions.start)
                 }
                 Err(_) => self.write_searched(encoder, parts, len_end),
@@ -229,24 +236,27 @@ impl<S: Sink> Writer<S> {
         stopped
     }
 
-    /// Lists the parts of the scrape within `range`. In a loop of its own, the CPU waits for the
-    /// memory of several blocks at once.
+    /// Lists the parts of the scrape within `range`. This is a separate loop so that the CPU can
+    /// load several blocks from memory at once.
     fn parts<'a>(
         &mut self,
         encoder: &Encoder<'a>,
         range: &Range<u32>,
         relabelled: Relabelled<'_>,
     ) -> Vec<Part<'a>> {
-        let (scrape, mut at) = (encoder.scrape, 0);
+        let scrape = encoder.scrape;
+        let mut at = 0;
         let mut parts = Vec::with_capacity(scrape.layout.runs.len().min(range.len()));
         for run in scrape.layout.runs.iter().chain(&scrape.stale) {
-            let Some((first, from, to)) = clip(run, &mut at, range) else {
+            let Some((first, from, to)) = clip_run(run, &mut at, range) else {
                 continue;
             };
             let block = relabelled(&run.block).map_or(Cow::Borrowed(&run.block), Cow::Owned);
             parts.push(Part {
                 is_common: encoder.plain_values(from..to).is_some()
-                    && (self.dictionary).note_target(&block, first as usize, scrape.target.key),
+                    && self
+                        .dictionary
+                        .note_target(&block, first as usize, scrape.target.key),
                 block,
                 first,
                 positions: from..to,
@@ -256,7 +266,8 @@ impl<S: Sink> Writer<S> {
     }
 
     /// Chooses how each part is written, and appends the numbers of the dictionary's series to
-    /// `ids`. A scrape with few common series is recorded with them, in longer recordings.
+    /// `ids`. If a scrape has few common series, they are recorded with the rest, which gives
+    /// longer recordings.
     fn sections<'a>(
         &mut self,
         encoder: &Encoder<'_>,
@@ -265,7 +276,8 @@ impl<S: Sink> Writer<S> {
     ) -> Vec<Section<'a>> {
         let common = series_in(parts.iter().filter(|part| part.is_common));
         let uses_dictionary = COMMON_ONE_IN * common >= series_in(parts.iter());
-        // Pushes end anywhere among a target's series, so only short runs of them come again.
+        // Pushes are cut anywhere among a target's series, so only short runs recur and recording
+        // does not pay.
         let is_pushed = encoder.scrape.route.has(Route::PUSHED);
         let may_record = |part: &Part<'_>| {
             !(is_pushed || uses_dictionary && part.is_common)
@@ -286,7 +298,7 @@ impl<S: Sink> Writer<S> {
                     && encoder.plain_values(part.positions.clone()).is_some())
                 .then(|| self.dictionary.look_up(&part.block, part.entries(), ids));
                 sections.push(match known.flatten() {
-                    Some(known) => Section::Known(part, known, first),
+                    Some(known) => Section::Dictionary(part, known, first),
                     None => Section::Searched(part),
                 });
             }
@@ -304,47 +316,53 @@ impl<S: Sink> Writer<S> {
         self.dictionary.flush(&mut self.sink);
         prefetch_labels(parts);
         parts.iter().find_map(|part| {
-            let (room, positions) = (len_end.saturating_sub(self.len()), part.positions.clone());
-            let end = encoder.run(
+            let capacity = len_end.saturating_sub(self.len());
+            let positions = part.positions.clone();
+            let end = encoder.encode_run(
                 self.search.input(),
                 &part.block,
                 part.first,
                 positions,
-                room,
+                capacity,
             );
             (end < part.positions.end).then_some(end)
         })
     }
 
-    /// Writes the parts if they have a recording, and take less than `room` bytes.
+    /// Writes the parts if they have a recording, and take less than `capacity` bytes.
     fn write_recorded(
         &mut self,
         encoder: &mut Encoder<'_>,
         parts: &[Part<'_>],
-        room: usize,
-    ) -> Result<(), Unwritten> {
+        capacity: usize,
+    ) -> Result<(), NotWrittenCause> {
         let positions = parts[0].positions.start..parts[parts.len() - 1].positions.end;
-        let (start, target, timestamps_ms) =
-            (positions.start, encoder.target, &mut self.timestamps_ms);
+        let start = positions.start;
+        let target = encoder.target;
+        let timestamps_ms = &mut self.timestamps_ms;
         let floats = encoder.floats(positions, TIMESTAMPS_MS, timestamps_ms);
-        let (mut values, skipped) = floats.ok_or(Unwritten::NotCached)?;
+        let (mut values, skipped) = floats.ok_or(NotWrittenCause::NotCached)?;
         let mut hasher = self.recordings.hasher();
         target.bytes.hash(&mut hasher);
-        (parts.iter()).for_each(|part| (part.block.labels.id(), part.entries()).hash(&mut hasher));
+        parts
+            .iter()
+            .for_each(|part| (part.block.labels.id(), part.entries()).hash(&mut hasher));
         let series = hasher.finish();
-        (skipped.iter()).for_each(|position| hasher.write_u32(position - start));
-        let key = Key {
+        skipped
+            .iter()
+            .for_each(|position| hasher.write_u32(position - start));
+        let key = RecordingKey {
             series,
             skipped: hasher.finish(),
         };
-        let recording = self.recordings.get((key, encoder.scrape.timestamp_ms), || {
+        let recording = self.recordings.get(key, encoder.scrape.timestamp_ms, || {
             let parts = parts.iter().map(|part| (&**part.block, part.entries()));
             let is_skipped = |number| skipped.binary_search(&(start + number)).is_ok();
             self.recorder.record(parts, target, &is_skipped)
         });
-        let recording = recording.ok_or(Unwritten::NotCached)?;
-        if recording.len >= room {
-            return Err(Unwritten::NoRoom);
+        let recording = recording.ok_or(NotWrittenCause::NotCached)?;
+        if recording.len >= capacity {
+            return Err(NotWrittenCause::OutOfSpace);
         }
         if !recording.omitted.is_empty() {
             values.clone_into(&mut self.values);
@@ -367,28 +385,32 @@ impl<S: Sink> Writer<S> {
         Ok(())
     }
 
-    /// Writes a part if it takes less than `room` bytes. Series that the dictionary lacks are
-    /// searched.
-    fn write_known(
+    /// Writes a part if it takes less than `capacity` bytes. Series that are not in the dictionary
+    /// are searched.
+    fn write_from_dictionary(
         &mut self,
         encoder: &mut Encoder<'_>,
         part: &Part<'_>,
-        (known, ids): (Known, &[SeriesId]),
-        room: usize,
+        known: BlockSizes,
+        ids: &[SeriesId],
+        capacity: usize,
     ) -> Option<()> {
-        let (scrape, target, position) = (encoder.scrape, encoder.target, part.positions.start);
+        let scrape = encoder.scrape;
+        let target = encoder.target;
+        let position = part.positions.start;
         let values = &scrape.values[position as usize..][..ids.len()];
         let labels_bytes_max = known.text_bytes as usize + known.holes as usize * target.len_max();
-        if labels_bytes_max + ids.len() * SERIES_BYTES_MAX >= room {
+        if labels_bytes_max + ids.len() * SERIES_BYTES_MAX >= capacity {
             return None;
         }
         let mut at = 0;
         while at < ids.len() {
-            let mut unknown = Dictionary::unknown(&ids[at..]);
+            let mut unknown = Dictionary::count_unknown(&ids[at..]);
             if unknown == 0 {
                 self.search.flush(&mut self.sink);
                 let (done, dropped) =
-                    (self.dictionary).write(&mut self.sink, &ids[at..], &values[at..], target);
+                    self.dictionary
+                        .write(&mut self.sink, &ids[at..], &values[at..], target);
                 encoder.count((done - dropped) as u32, dropped as u32, scrape.timestamp_ms);
                 at += done;
                 if at == ids.len() {
@@ -398,15 +420,16 @@ impl<S: Sink> Writer<S> {
             }
             let positions = position + at as u32..position + (at + unknown) as u32;
             self.dictionary.flush(&mut self.sink);
-            let (out, first) = (self.search.input(), part.first + at as u32);
-            encoder.run(out, &part.block, first, positions, usize::MAX);
+            let out = self.search.input();
+            let first = part.first + at as u32;
+            encoder.encode_run(out, &part.block, first, positions, usize::MAX);
             at += unknown;
         }
         Some(())
     }
 }
 
-/// Starts to load the labels of the later parts, each block's mostly once.
+/// Prefetches the labels of all parts but the first, skipping most repeated blocks.
 fn prefetch_labels(parts: &[Part<'_>]) {
     let mut seen = [None; 64];
     for labels in parts.iter().skip(1).map(|part| &part.block.labels) {
@@ -424,22 +447,25 @@ fn series_in<'a>(parts: impl Iterator<Item = &'a Part<'a>>) -> usize {
 
 /// How many of the first parts belong in one recording, and how many series they have.
 fn recordable(parts: &[Part<'_>], may_record: impl Fn(&Part<'_>) -> bool) -> (usize, usize) {
-    let (mut count, mut series) = (0, 0);
+    let mut count = 0;
+    let mut series = 0;
     for part in parts.iter().take_while(|part| may_record(part)) {
         if series >= RECORDED_SERIES_MIN
             && !Arc::ptr_eq(&part.block, &parts[count - 1].block)
-            && series + part.block.labels.count() as usize > RECORDED_SERIES_SOFT
+            && series + part.block.labels.count() as usize > RECORDED_SERIES_SOFT_MAX
         {
             break;
         }
-        (count, series) = (count + 1, series + part.positions.len());
+        count += 1;
+        series += part.positions.len();
     }
     (count, series)
 }
 
 /// Removes the elements at these ascending indices.
 fn omit<T>(all: &mut Vec<T>, indices: &[u16]) {
-    let (mut omitted, mut at) = (indices.iter().peekable(), 0);
+    let mut omitted = indices.iter().peekable();
+    let mut at = 0;
     all.retain(|_| {
         at += 1;
         omitted

@@ -1,4 +1,4 @@
-//! Adds external labels to the series of a block, for an endpoint without rules. That is so quick
+//! Adds external labels to the series of a block, for an endpoint without rules. This is so fast
 //! that the result need not be stored.
 
 use super::labels::segments;
@@ -8,13 +8,13 @@ use ringscrape_wal::definition::{BlockEntry, BlockLabels, Hole};
 
 /// The external labels for targets with certain label names.
 #[derive(Debug)]
-pub(super) struct External {
+pub(super) struct ExternalLabels {
     /// The name and the encoded field of each, sorted by name.
     labels: Vec<(Box<str>, Vec<u8>)>,
     target_names: Box<[Box<str>]>,
 }
 
-impl External {
+impl ExternalLabels {
     pub(super) fn new(labels: &Labels, target_names: Box<[Box<str>]>) -> Self {
         let encoded = |(name, value): (&str, &str)| {
             let mut field = Vec::new();
@@ -32,7 +32,8 @@ impl External {
         for index in 0..block.entries.len() as u32 {
             let (range, holes) = block.entry(index);
             for (text, hole) in segments(range, holes) {
-                let (text, mut at) = (block.bytes.get(text).ok_or(Malformed)?, 0);
+                let text = block.bytes.get(text).ok_or(Malformed)?;
+                let mut at = 0;
                 while at < text.len() {
                     get_label(text, &mut at)?;
                 }
@@ -44,13 +45,15 @@ impl External {
         Ok(())
     }
 
-    /// Gives each series of a checked block those of the labels that it lacks.
+    /// Adds to each series the external labels that it does not have. The block must have passed
+    /// `check`.
     pub(super) fn add_to(&self, block: &BlockLabels) -> BlockLabels {
         let added: usize = self.labels.iter().map(|label| label.1.len()).sum();
         let mut bytes = Vec::with_capacity(block.bytes.len() + added * block.entries.len());
         let mut holes = Vec::with_capacity(block.holes.len());
         let entries = (0..block.entries.len() as u32).map(|index| {
-            let ((range, own_holes), mut left) = (block.entry(index), &self.labels[..]);
+            let (range, own_holes) = block.entry(index);
+            let mut left = &self.labels[..];
             for (text, hole) in segments(range, own_holes) {
                 let mut text = &block.bytes[text];
                 while !left.is_empty()
@@ -70,7 +73,8 @@ impl External {
                     });
                 }
             }
-            (left.iter()).for_each(|label| bytes.extend_from_slice(&label.1));
+            left.iter()
+                .for_each(|label| bytes.extend_from_slice(&label.1));
             BlockEntry {
                 bytes_end: bytes.len() as u32,
                 holes_end: holes.len() as u32,
@@ -84,7 +88,7 @@ impl External {
     }
 }
 
-/// Writes those of `left` that sort before `name`, and passes over one that has that name.
+/// Writes the labels in `left` that sort before `name`, and skips a label with that name.
 #[inline]
 fn put_before(name: &[u8], left: &mut &[(Box<str>, Vec<u8>)], out: &mut Vec<u8>) {
     while let [(own, field), rest @ ..] = *left {

@@ -2,13 +2,13 @@
 
 use ahash::AHashMap;
 
-/// A cache of bytes that has grown by less than this can wait for its regular sweep.
+/// A cache that has grown by fewer bytes than this can wait for its regular sweep.
 const GROWTH_BYTES_MIN: usize = 2 << 20;
 
 /// An approximate LRU cache with two generations. When the young generation reaches half of the
 /// budget, it replaces the old one, whose entries are dropped.
 #[derive(Debug)]
-pub(crate) struct Generations<K, V> {
+pub(crate) struct GenerationalCache<K, V> {
     young: AHashMap<K, (V, usize)>,
     old: AHashMap<K, (V, usize)>,
     young_cost: usize,
@@ -17,7 +17,7 @@ pub(crate) struct Generations<K, V> {
     cost_max: usize,
 }
 
-impl<K: std::hash::Hash + Eq + Copy, V: Clone> Generations<K, V> {
+impl<K: std::hash::Hash + Eq + Copy, V: Clone> GenerationalCache<K, V> {
     pub(crate) fn new(cost_max: usize) -> Self {
         Self {
             young: AHashMap::new(),
@@ -62,8 +62,8 @@ impl<K: std::hash::Hash + Eq + Copy, V: Clone> Generations<K, V> {
     pub(crate) fn retain(&mut self, keep: &dyn Fn(&K, &V) -> bool) {
         for generation in [&mut self.young, &mut self.old] {
             generation.retain(|key, (value, _)| keep(key, value));
-            let room = 2 * generation.len();
-            generation.shrink_to(room);
+            let capacity = 2 * generation.len();
+            generation.shrink_to(capacity);
         }
         self.young_cost = self.young.values().map(|(_, cost)| cost).sum();
         self.swept_cost = self.young_cost;
@@ -100,7 +100,8 @@ mod tests {
     #[test]
     fn sweeps_keep_dead_entries_few_and_become_rare_for_live_ones() {
         for (is_live, sweeps_max, bytes_max) in [(false, 50, 3 << 20), (true, 10, 100 << 20)] {
-            let (mut cache, mut sweeps) = (Generations::new(256 << 20), 0);
+            let mut cache = GenerationalCache::new(256 << 20);
+            let mut sweeps = 0;
             for key in 0..1_000 {
                 cache.insert(key, (), 100 << 10);
                 if cache.has_grown() {
@@ -115,7 +116,7 @@ mod tests {
 
     #[test]
     fn generations_are_bounded_and_keep_what_is_used() {
-        let mut cache = Generations::new(10);
+        let mut cache = GenerationalCache::new(10);
         for key in 0..100_u32 {
             cache.insert(key, key, 1);
             assert_eq!(cache.get(&0), Some(0), "used each time, at {key}");

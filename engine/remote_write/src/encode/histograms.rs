@@ -1,4 +1,4 @@
-//! Encodes native histograms from the log for remote write 1.0, and detects those it cannot carry.
+//! Encodes native histograms from the WAL for remote write 1.0, and detects those it cannot carry.
 
 use super::wire::{TAG_HISTOGRAMS, put_varint, varint_len};
 use ringscrape_exposition::protobuf::{Fields, zigzag};

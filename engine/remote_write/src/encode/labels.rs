@@ -156,7 +156,7 @@ pub(crate) fn segments(
     let end = bytes.end;
     let cut = holes.iter().map(|hole| Some(*hole)).chain([None]);
     cut.map(move |hole| {
-        // In a damaged log the offsets may be out of order.
+        // In a damaged WAL the offsets may be out of order.
         let to = hole.map_or(end, |hole| (hole.offset as usize).clamp(at, end));
         let segment = at..to;
         at = to;

@@ -5,12 +5,13 @@
 //! if the same labels come from two blocks, and `unmerge` needs only each scrape's sample count.
 //!
 //! A staleness marker has a field of its own, after the values of its scrape. Relabelling may give
-//! a new series the labels of one that has ended. Its first sample then has a field of its own too,
-//! so that the marker comes between that and the later ones, as it does without merging.
+//! a new series the labels of one that has ended. The new series' first sample then has a field of
+//! its own too, so that the marker comes between it and the later samples, as it does without
+//! merging.
 
 use super::labels::{TargetLabels, put_labels};
 use super::positions;
-use super::stamp::Stamp;
+use super::stamp::SampleStamp;
 use super::wire::{SeriesWalk, TAG_FIELD_1, TAG_SAMPLES, get_content, put_varint};
 use ringscrape_wal::definition::{Block, Layout, Run};
 use ringscrape_wal::scrape::{STALE_NAN_BITS, Scrape};
@@ -21,10 +22,10 @@ const ABSENT: u32 = u32::MAX;
 
 /// What `encode_merged` has written.
 #[derive(Debug)]
-pub(crate) struct Merged {
+pub(crate) struct MergeStats {
     /// The number of samples of each scrape.
     pub(crate) samples: Vec<u32>,
-    /// At most how many bytes more `unmerge` makes of it.
+    /// An upper bound on the bytes that merging has saved.
     pub(crate) saved_bytes: usize,
 }
 
@@ -39,7 +40,7 @@ pub(crate) fn encode_merged(
     target: &TargetLabels,
     len_max: usize,
     relabelled: &mut dyn FnMut(&Arc<Block>) -> Option<Arc<Block>>,
-) -> Option<Merged> {
+) -> Option<MergeStats> {
     let start = out.len();
     let merged = put_scrapes(
         out,
@@ -60,8 +61,8 @@ fn put_scrapes(
     target: &TargetLabels,
     len_end: usize,
     relabelled: &mut dyn FnMut(&Arc<Block>) -> Option<Arc<Block>>,
-) -> Option<Merged> {
-    let mut columns = Columns::new(scrapes)?;
+) -> Option<MergeStats> {
+    let mut columns = SeriesTracker::new(scrapes)?;
     // Backwards, because ending fields makes the next scrape's series look new.
     for (index, scrape) in scrapes.iter().enumerate().rev() {
         if scrape
@@ -72,14 +73,14 @@ fn put_scrapes(
             columns.end_new_in(index);
         }
     }
-    let mut merged = Merged {
+    let mut merged = MergeStats {
         samples: vec![0; scrapes.len()],
         saved_bytes: 0,
     };
     let mut labels = Vec::new();
     for (first, scrape) in scrapes.iter().enumerate() {
         let is_new = columns.new_in(first);
-        for (run, start) in placed(scrape.layout.runs.iter().chain(&scrape.stale)) {
+        for (run, start) in with_positions(scrape.layout.runs.iter().chain(&scrape.stale)) {
             let is_new = &is_new[start as usize..][..(run.to - run.from) as usize];
             if !is_new.contains(&true) {
                 continue;
@@ -114,7 +115,7 @@ fn put_scrapes(
 }
 
 /// Follows series from scrape to scrape, and encodes their samples.
-struct Columns<'a> {
+struct SeriesTracker<'a> {
     scrapes: &'a [&'a Scrape],
     /// For each scrape but the last, the position in the next one of each of its values' series.
     /// `None` if both have the same layout.
@@ -125,22 +126,23 @@ struct Columns<'a> {
     starts: Vec<usize>,
 }
 
-impl<'a> Columns<'a> {
+impl<'a> SeriesTracker<'a> {
     fn new(scrapes: &'a [&'a Scrape]) -> Option<Self> {
-        let (mut fields, mut starts) = (Vec::new(), vec![0]);
+        let mut fields = Vec::new();
+        let mut starts = vec![0];
         for scrape in scrapes {
             let lens = scrape.layout.runs.iter().map(|run| run.to - run.from);
             let len = scrape.layout.len;
             if scrape.values.len() != len as usize || lens.sum::<u32>() != len {
                 return None;
             }
-            fields.extend_from_slice(Stamp::new(scrape.timestamp_ms).bytes());
+            fields.extend_from_slice(SampleStamp::new(scrape.timestamp_ms).bytes());
             starts.push(fields.len());
         }
         let pairs = scrapes.windows(2);
         Some(Self {
             scrapes,
-            next: Vec::from_iter(pairs.map(|pair| moves(&pair[0].layout, &pair[1].layout))),
+            next: Vec::from_iter(pairs.map(|pair| position_map(&pair[0].layout, &pair[1].layout))),
             fields,
             starts,
         })
@@ -153,8 +155,8 @@ impl<'a> Columns<'a> {
         match index.checked_sub(1).map(|before| &self.next[before]) {
             None => {}
             Some(None) => is_new[..scrape.values.len()].fill(false),
-            Some(Some(moves)) => {
-                for position in moves.iter().filter(|position| **position != ABSENT) {
+            Some(Some(position_map)) => {
+                for position in position_map.iter().filter(|position| **position != ABSENT) {
                     is_new[*position as usize] = false;
                 }
             }
@@ -162,9 +164,10 @@ impl<'a> Columns<'a> {
         is_new
     }
 
-    /// Lets the fields that begin in a scrape end there.
+    /// Makes the `timeseries` fields that begin in this scrape also end there.
     fn end_new_in(&mut self, index: usize) {
-        let (is_new, len) = (self.new_in(index), self.scrapes[index].layout.len);
+        let is_new = self.new_in(index);
+        let len = self.scrapes[index].layout.len;
         if let Some(next) = self.next.get_mut(index) {
             let next = next.get_or_insert_with(|| Vec::from_iter(0..len));
             for (position, _) in next.iter_mut().zip(is_new).filter(|(_, is_new)| *is_new) {
@@ -174,13 +177,14 @@ impl<'a> Columns<'a> {
     }
 
     /// The `samples` fields of the series at `position` of scrape `first`, up to the first scrape
-    /// that lacks it, and their number.
+    /// without that series, and the number of these fields.
     fn samples_from(&mut self, first: usize, mut position: u32) -> (&[u8], usize) {
         let mut end = first;
         while position != ABSENT {
             let value = self.scrapes[end].values.get(position as usize);
             let bits = value.map_or(STALE_NAN_BITS, |value| value.to_bits());
-            self.fields[self.starts[end]..][Stamp::VALUE].copy_from_slice(&bits.to_le_bytes());
+            self.fields[self.starts[end]..][SampleStamp::VALUE]
+                .copy_from_slice(&bits.to_le_bytes());
             position = match value.and(self.next.get(end)) {
                 Some(Some(next)) => next[position as usize],
                 Some(None) => position,
@@ -196,32 +200,34 @@ impl<'a> Columns<'a> {
 }
 
 /// Each run with the position of its first series.
-fn placed<'a>(runs: impl Iterator<Item = &'a Run>) -> impl Iterator<Item = (&'a Run, u32)> {
+fn with_positions<'a>(runs: impl Iterator<Item = &'a Run>) -> impl Iterator<Item = (&'a Run, u32)> {
     runs.scan(0, |end, run| {
         Some((run, std::mem::replace(end, *end + (run.to - run.from))))
     })
 }
 
 /// The position in `next` of each series of `last`, or `None` if they are the same layout.
-fn moves(last: &Layout, next: &Layout) -> Option<Vec<u32>> {
+fn position_map(last: &Layout, next: &Layout) -> Option<Vec<u32>> {
     if last.id == next.id {
         return None;
     }
     let sorted = |layout: &Layout| {
         let span = |(run, start): (&Run, u32)| (run.block.id, run.from, run.to, start);
-        let mut spans = Vec::from_iter(placed(layout.runs.iter()).map(span));
+        let mut spans = Vec::from_iter(with_positions(layout.runs.iter()).map(span));
         spans.sort_unstable();
         spans
     };
-    let (old, new) = (sorted(last), sorted(next));
-    let (mut old, mut new) = (&old[..], &new[..]);
-    let mut moves = vec![ABSENT; last.len as usize];
+    let old = sorted(last);
+    let new = sorted(next);
+    let mut old = &old[..];
+    let mut new = &new[..];
+    let mut position_map = vec![ABSENT; last.len as usize];
     while let ([(block, from, to, start), ..], [(new_block, new_from, new_to, new_start), ..]) =
         (old, new)
     {
         if block == new_block {
             for series in *from.max(new_from)..*to.min(new_to) {
-                moves[(start + (series - from)) as usize] = new_start + (series - new_from);
+                position_map[(start + (series - from)) as usize] = new_start + (series - new_from);
             }
         }
         match (block, to) <= (new_block, new_to) {
@@ -229,7 +235,7 @@ fn moves(last: &Layout, next: &Layout) -> Option<Vec<u32>> {
             false => new = &new[1..],
         }
     }
-    Some(moves)
+    Some(position_map)
 }
 
 fn put_series(out: &mut Vec<u8>, labels: &[u8], rest: &[u8]) {

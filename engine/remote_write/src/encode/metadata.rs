@@ -1,4 +1,4 @@
-//! Collects metric family metadata from log records, to build metadata requests and to look up a
+//! Collects metric family metadata from WAL records, to build metadata requests and to look up a
 //! series' family.
 //!
 //! Families are collected as records are read, at the cost of one set lookup per record. They are
@@ -27,7 +27,7 @@ const ROUNDS_KEPT: u64 = 10;
 /// The metric families that one queue has seen recently.
 #[derive(Debug, Default)]
 pub struct Metadata {
-    /// Each with the round in which it was last seen.
+    /// Each family with the metadata interval (*round*) in which it was last seen.
     families: AHashMap<ByName, u64>,
     text_bytes: usize,
     layouts_seen: AHashSet<Id>,
@@ -35,14 +35,14 @@ pub struct Metadata {
     round: u64,
     refused: u64,
     /// By `name_hash`, the XOR of the hashes of all families that were replaced in this round, and
-    /// of their replacements. Targets that disagree and take turns leave it 0.
+    /// of their replacements. It stays 0 if targets that disagree only alternate.
     changes: AHashMap<u64, u64>,
-    /// The families of which a round has ended with another version than it began with.
+    /// The `name_hash` of each family that was different at the end of a round than at its start.
     changed: AHashSet<u64>,
     hasher: RandomState,
 }
 
-/// A family as a key, which only its name tells from others.
+/// A family as a map key, compared and hashed by name only.
 #[derive(Debug, Eq)]
 struct ByName(Arc<Family>);
 
@@ -127,7 +127,7 @@ impl Metadata {
                     .map(|(family, _)| &*family.0)
             })
         };
-        if let Some(family) = named(metric).or_else(|| automatic(metric)) {
+        if let Some(family) = named(metric).or_else(|| automatic_family(metric)) {
             return Some(family);
         }
         let (base, suffix) = metric.rsplit_once('_')?;
@@ -166,8 +166,8 @@ impl Metadata {
         self.blocks_seen.clear();
     }
 
-    /// The `name_hash` of each family whose type, help or unit has changed since the last call, by
-    /// whole rounds.
+    /// The `name_hash` of each family whose type, help or unit has changed in the rounds that have
+    /// ended since the last call.
     pub(crate) fn take_changed(&mut self) -> AHashSet<u64> {
         take(&mut self.changed)
     }
@@ -198,7 +198,7 @@ fn text_bytes(family: &Family) -> usize {
 }
 
 /// The metadata of a series that every scrape adds, such as `up`.
-fn automatic(metric: &str) -> Option<&'static Family> {
+fn automatic_family(metric: &str) -> Option<&'static Family> {
     static FAMILIES: OnceLock<Vec<Family>> = OnceLock::new();
     let families = FAMILIES.get_or_init(|| {
         let gauge = |name: &&'static str| Family {

@@ -31,7 +31,7 @@ use labels::SeriesLabels;
 pub use labels::TargetLabels;
 use ringscrape_wal::definition::{Block, Run};
 use ringscrape_wal::scrape::{Exemplar, OptionalColumns, STALE_NAN_BITS, Scrape, SideTimestamp};
-use stamp::Stamp;
+use stamp::SampleStamp;
 use std::ops::Range;
 use std::sync::Arc;
 use wire::{TAG_FIELD_1, TAG_FIELD_3, field_len, put_bytes, put_label, put_varint, varint_len};
@@ -82,7 +82,7 @@ pub struct Counts {
     pub relabel_dropped: u32,
     /// Samples omitted because they are older than `Options::timestamp_ms_min`.
     pub too_old: u32,
-    /// Samples omitted because the log record is inconsistent with its list of series (`Layout`).
+    /// Samples omitted because the WAL record is inconsistent with its list of series (`Layout`).
     pub malformed: u32,
     /// Histograms left out because 1.0 has no custom buckets.
     pub custom_buckets: u32,
@@ -143,13 +143,13 @@ fn encode_runs(
     let len_end = options.len_end(out.len());
     let mut at = 0_u32;
     for run in scrape.layout.runs.iter().chain(&scrape.stale) {
-        let Some((first, from, to)) = clip(run, &mut at, &range) else {
+        let Some((first, from, to)) = clip_run(run, &mut at, &range) else {
             continue;
         };
         let own = template(&run.block);
         let block = own.as_deref().unwrap_or(&run.block);
-        let room = len_end.saturating_sub(out.len());
-        let end = encoder.run(out, block, first, from..to, room);
+        let capacity = len_end.saturating_sub(out.len());
+        let end = encoder.encode_run(out, block, first, from..to, capacity);
         if end < to {
             return encoder.finish(end);
         }
@@ -161,7 +161,7 @@ fn encode_runs(
 pub(crate) struct Encoder<'a> {
     pub(crate) scrape: &'a Scrape,
     pub(crate) target: &'a TargetLabels,
-    pub(crate) stamp: Stamp,
+    pub(crate) stamp: SampleStamp,
     options: Options,
     counts: Counts,
 }
@@ -171,7 +171,7 @@ impl<'a> Encoder<'a> {
         Self {
             scrape,
             target,
-            stamp: Stamp::new(scrape.timestamp_ms),
+            stamp: SampleStamp::new(scrape.timestamp_ms),
             options,
             counts: Counts {
                 timestamp_ms_newest: i64::MIN,
@@ -181,17 +181,18 @@ impl<'a> Encoder<'a> {
     }
 
     /// Appends the samples at `positions`, whose series are those of `block` from index `first` on.
-    /// Stops soon after `room` bytes, and returns the position after the last sample processed.
-    pub(crate) fn run(
+    /// Stops soon after `capacity` bytes, and returns the position after the last sample processed.
+    pub(crate) fn encode_run(
         &mut self,
         out: &mut Vec<u8>,
         block: &Block,
         first: u32,
         positions: Range<u32>,
-        room: usize,
+        capacity: usize,
     ) -> u32 {
-        let (scrape, labels) = (self.scrape, &block.labels);
-        let out_end = out.len().saturating_add(room);
+        let scrape = self.scrape;
+        let labels = &block.labels;
+        let out_end = out.len().saturating_add(capacity);
         let mut writer = Writer {
             out,
             target: self.target,
@@ -200,15 +201,16 @@ impl<'a> Encoder<'a> {
             stamp: &mut self.stamp,
         };
         let mut decompressed = None;
-        let (mut entry, mut position) = (first, positions.start);
+        let mut entry = first;
+        let mut position = positions.start;
         while position < positions.end && writer.out.len() < out_end {
             let left = positions.end - position;
             let len = left.min(ENTRIES_PER_CHECK);
             if let Some(table) = labels.table() {
-                writer.part(scrape, table, entry..entry + len, position);
+                writer.write_part(scrape, table, entry..entry + len, position);
             } else {
                 let plain = decompressed.get_or_insert_with(|| labels.get_for(left));
-                writer.part(scrape, &**plain, entry..entry + len, position);
+                writer.write_part(scrape, &**plain, entry..entry + len, position);
             }
             entry += len;
             position += len;
@@ -234,7 +236,10 @@ impl<'a> Encoder<'a> {
         let is_plain = end <= scrape.layout.len
             && Some(scrape.timestamp_ms) >= self.options.timestamp_ms_min
             && scrape.sides.as_deref().is_none_or(is_plain);
-        (scrape.values.get(start as usize..end as usize)).filter(|_| is_plain)
+        scrape
+            .values
+            .get(start as usize..end as usize)
+            .filter(|_| is_plain)
     }
 
     /// Whether no staleness marker, histogram or exemplar is sent for `positions`.
@@ -243,27 +248,31 @@ impl<'a> Encoder<'a> {
             let histogram = next_index(&sides.histograms, start, |side| side.index);
             let exemplar = next_index(&sides.exemplars, start, |side| side.index);
             let exemplar = exemplar.filter(|_| self.options.exemplars);
-            (histogram.into_iter().chain(exemplar)).all(|index| index >= end)
+            histogram
+                .into_iter()
+                .chain(exemplar)
+                .all(|index| index >= end)
         };
         end <= self.scrape.layout.len && self.scrape.sides.as_deref().is_none_or(has_none)
     }
 
-    /// The values at `positions`, which have only floats, and the positions that are skipped.
-    /// Replaces `timestamps_ms` with one for each value, or one for all. Returns `None` if one is
-    /// too old or not `allowed_ms`, or if the record is damaged.
+    /// Returns the values at `positions`, which must have only floats, and the positions that are
+    /// skipped. Fills `timestamps_ms` with one timestamp for each value, or one for all. Returns
+    /// `None` if a timestamp is too old or outside `allowed_ms`, or if the record is damaged.
     pub(crate) fn floats(
         &self,
         positions: Range<u32>,
         allowed_ms: Range<i64>,
         timestamps_ms: &mut Vec<i64>,
     ) -> Option<(&'a [f64], &'a [u32])> {
-        let (scrape, Range { start, end }) = (self.scrape, positions.clone());
+        let scrape = self.scrape;
+        let Range { start, end } = positions.clone();
         let values = scrape.values.get(start as usize..end as usize)?;
         let (stamped, skipped) = match scrape.sides.as_deref() {
             None => Default::default(),
             Some(sides) => (
-                within(&sides.timestamps, &positions, |side| side.index)?,
-                within(&sides.skipped, &positions, |index| *index)?,
+                column_within(&sides.timestamps, &positions, |side| side.index)?,
+                column_within(&sides.skipped, &positions, |index| *index)?,
             ),
         };
         timestamps_ms.clear();
@@ -275,10 +284,15 @@ impl<'a> Encoder<'a> {
         for side in &stamped[..len.min(stamped.len())] {
             *timestamps_ms.get_mut(side.index.checked_sub(start)? as usize)? = side.timestamp_ms;
         }
-        let min_ms = (self.options.timestamp_ms_min)
+        let min_ms = self
+            .options
+            .timestamp_ms_min
             .map_or(allowed_ms.start, |min| min.max(allowed_ms.start));
         let is_allowed = |timestamp_ms| (min_ms..allowed_ms.end).contains(timestamp_ms);
-        (timestamps_ms.iter().all(is_allowed)).then_some((values, skipped))
+        timestamps_ms
+            .iter()
+            .all(is_allowed)
+            .then_some((values, skipped))
     }
 
     /// Counts float samples that the caller has written, or that relabelling has dropped.
@@ -293,7 +307,7 @@ impl<'a> Encoder<'a> {
 }
 
 /// The elements of `column` for these positions, unless they are out of order.
-fn within<'a, T>(
+fn column_within<'a, T>(
     column: &'a [T],
     positions: &Range<u32>,
     index: impl Fn(&T) -> u32,
@@ -312,7 +326,7 @@ fn next_index<T>(column: &[T], from: u32, index: impl Fn(&T) -> u32) -> Option<u
 /// Finds which series of `run` are inside `range`. `run` is a range of a block's series, the first
 /// of which has index `*at` in the scrape. Returns the first such series' index in the block, and
 /// the start and end indices of these series in the scrape. Advances `*at` to the end of `run`.
-pub(crate) fn clip(run: &Run, at: &mut u32, range: &Range<u32>) -> Option<(u32, u32, u32)> {
+pub(crate) fn clip_run(run: &Run, at: &mut u32, range: &Range<u32>) -> Option<(u32, u32, u32)> {
     let start = *at;
     *at += run.to - run.from;
     let from = start.max(range.start);
@@ -325,12 +339,12 @@ struct Writer<'a> {
     target: &'a TargetLabels,
     options: Options,
     counts: &'a mut Counts,
-    stamp: &'a mut Stamp,
+    stamp: &'a mut SampleStamp,
 }
 
 impl Writer<'_> {
     /// Writes a range of a block's series, the first of which is at `position` in the scrape.
-    fn part(
+    fn write_part(
         &mut self,
         scrape: &Scrape,
         block: &impl SeriesLabels,
@@ -347,42 +361,48 @@ impl Writer<'_> {
         } else if stale && too_old {
             self.counts.too_old += len as u32;
         } else if stale {
-            self.plain(block, entries, std::iter::repeat_n(STALE_NAN_BITS, len));
+            self.write_plain(block, entries, std::iter::repeat_n(STALE_NAN_BITS, len));
         } else {
             let values = scrape.values.get(position as usize..).unwrap_or_default();
             let values = &values[..len.min(values.len())];
             self.counts.malformed += (len - values.len()) as u32;
             match scrape.sides.as_deref() {
-                Some(sides) => self.mixed(scrape, sides, block, entries.start, values, position),
+                Some(sides) => {
+                    self.write_mixed(scrape, sides, block, entries.start, values, position)
+                }
                 None if too_old => self.counts.too_old += values.len() as u32,
-                None => self.plain(block, entries, values.iter().map(|value| value.to_bits())),
+                None => {
+                    self.write_plain(block, entries, values.iter().map(|value| value.to_bits()))
+                }
             }
         }
     }
 
     /// Writes plain float samples that all have the scrape's timestamp.
-    fn plain(
+    fn write_plain(
         &mut self,
         block: &impl SeriesLabels,
         entries: Range<u32>,
         values: impl Iterator<Item = u64>,
     ) {
-        let (mut written, mut dropped) = (0, 0);
+        let mut written = 0;
+        let mut dropped = 0;
         for (entry, value_bits) in entries.zip(values) {
             if block.is_dropped(entry) {
                 dropped += 1;
                 continue;
             }
-            let tail = self.stamp.with(value_bits);
+            let tail = self.stamp.with_value(value_bits);
             put_series(self.out, block, entry, self.target, tail);
             written += 1;
         }
-        (self.counts).add_plain(written, dropped, self.stamp.timestamp_ms);
+        self.counts
+            .add_plain(written, dropped, self.stamp.timestamp_ms);
     }
 
     /// Writes samples that may have their own timestamps, histograms or exemplars. `values[0]`
     /// belongs to the series at index `first` in the block and at position `from` in the scrape.
-    fn mixed(
+    fn write_mixed(
         &mut self,
         scrape: &Scrape,
         sides: &OptionalColumns,
@@ -395,7 +415,8 @@ impl Writer<'_> {
         let mut timestamps = tail_from(&sides.timestamps, from, |side| side.index);
         let mut histograms = tail_from(&sides.histograms, from, |side| side.index);
         let mut exemplars = tail_from(&sides.exemplars, from, |side| side.index);
-        let (mut tail, mut stamp) = (Vec::new(), self.stamp.clone());
+        let mut tail = Vec::new();
+        let mut stamp = self.stamp.clone();
         for (offset, value) in values.iter().enumerate() {
             let position = from + offset as u32;
             let skip = take(&mut skipped, position, |index| *index).is_some();
@@ -428,13 +449,13 @@ impl Writer<'_> {
                 }
                 None => {
                     if stamp.timestamp_ms != timestamp_ms {
-                        stamp = Stamp::new(timestamp_ms);
+                        stamp = SampleStamp::new(timestamp_ms);
                     }
-                    tail.extend_from_slice(stamp.with(value.to_bits()));
+                    tail.extend_from_slice(stamp.with_value(value.to_bits()));
                 }
             }
             if self.options.exemplars {
-                for exemplar in sendable(own_exemplars) {
+                for exemplar in sendable_exemplars(own_exemplars) {
                     put_exemplar(&mut tail, exemplar);
                     self.counts.exemplars += 1;
                 }
@@ -479,9 +500,11 @@ pub(crate) fn put_series(
     }
 }
 
-/// The exemplars that have labels. For one without, Cortex discards the sample too.
-pub(crate) fn sendable(exemplars: &[Exemplar]) -> impl Iterator<Item = &Exemplar> {
-    exemplars.iter().filter(|one| !one.labels.is_empty())
+/// The exemplars that have labels. If an exemplar has none, Cortex discards its sample too.
+pub(crate) fn sendable_exemplars(exemplars: &[Exemplar]) -> impl Iterator<Item = &Exemplar> {
+    exemplars
+        .iter()
+        .filter(|exemplar| !exemplar.labels.is_empty())
 }
 
 pub(crate) fn put_exemplar(out: &mut Vec<u8>, exemplar: &Exemplar) {

@@ -14,8 +14,8 @@ use ringscrape_wal::definition::{Block, Family, FamilyKind, Id, next_id};
 /// The family index of a series without metadata.
 const NO_FAMILY: u32 = u32::MAX;
 
-/// Precedes the four bytes of a label's index that does not fit into one.
-const LONG: u8 = u8::MAX;
+/// An escape byte: a label index that does not fit into one byte follows in four.
+const LONG_INDEX_ESCAPE: u8 = u8::MAX;
 
 #[derive(Debug, Clone, Copy)]
 struct Entry {
@@ -48,7 +48,7 @@ pub struct References {
     entries: Box<[Entry]>,
     families: Box<[FamilyTexts]>,
     /// The `name_hash` of each family that was looked for outside the block.
-    pub(super) foreign: Box<[u64]>,
+    pub(super) outside_families: Box<[u64]>,
     /// The indices of the target labels that the block's series use, each with its index in
     /// `pairs`.
     pub(crate) labels: Box<[(u16, u32)]>,
@@ -67,7 +67,9 @@ impl References {
     ) -> Result<Self, Malformed> {
         let block = block.labels.peek();
         let mut texts = Texts::default();
-        let (mut references, mut pairs, mut known) = (Vec::new(), Vec::new(), AHashMap::new());
+        let mut references = Vec::new();
+        let mut pairs = Vec::new();
+        let mut known = AHashMap::new();
         let mut entries = Vec::with_capacity(block.entries.len());
         let mut families = Vec::new();
         let mut labels_of_target: Vec<(u16, u32)> = Vec::new();
@@ -111,8 +113,8 @@ impl References {
                     let number = families.len() as u32;
                     families.push(FamilyTexts {
                         kind: own.kind,
-                        help: texts.present(&own.help),
-                        unit: texts.present(&own.unit),
+                        help: texts.index_if_nonempty(&own.help),
+                        unit: texts.index_if_nonempty(&own.unit),
                     });
                     family_before = Some((own, number));
                     number
@@ -127,7 +129,7 @@ impl References {
         Ok(Self {
             label_offsets: std::iter::once(0).chain(ends).collect(),
             id: next_id(),
-            foreign: Box::default(),
+            outside_families: Box::default(),
             // A copy leaves no gaps in the heap, as shrinking would.
             bytes: texts.bytes.as_str().into(),
             bounds: std::iter::once(0).chain(texts.ends).collect(),
@@ -143,7 +145,7 @@ impl References {
     pub(crate) fn cost(&self) -> usize {
         size_of::<Self>()
             + self.bytes.len()
-            + size_of_val(&*self.foreign)
+            + size_of_val(&*self.outside_families)
             + size_of_val(&*self.bounds)
             + size_of_val(&*self.pairs)
             + size_of_val(&*self.references)
@@ -157,11 +159,11 @@ impl References {
     }
 
     /// The number of interned strings.
-    pub(crate) fn texts(&self) -> usize {
+    pub(crate) fn text_count(&self) -> usize {
         self.bounds.len() - 1
     }
 
-    /// Starts to load all of it into the CPU's cache.
+    /// Prefetches all its arrays into the CPU's cache.
     pub(crate) fn prefetch(&self) {
         prefetch(&*self.entries);
         prefetch(&*self.references);
@@ -192,8 +194,8 @@ impl References {
 }
 
 fn push_reference(references: &mut Vec<u8>, pair: u32) {
-    references.push(pair.min(LONG.into()) as u8);
-    if pair >= LONG.into() {
+    references.push(pair.min(LONG_INDEX_ESCAPE.into()) as u8);
+    if pair >= LONG_INDEX_ESCAPE.into() {
         references.extend(pair.to_le_bytes());
     }
 }
@@ -202,7 +204,9 @@ fn push_reference(references: &mut Vec<u8>, pair: u32) {
 #[inline(always)]
 pub(crate) fn next_reference(references: &mut &[u8]) -> Option<usize> {
     match *references.split_off_first()? {
-        LONG => Some(u32::from_le_bytes(*references.split_off(..4)?.first_chunk()?) as usize),
+        LONG_INDEX_ESCAPE => {
+            Some(u32::from_le_bytes(*references.split_off(..4)?.first_chunk()?) as usize)
+        }
         short => Some(short.into()),
     }
 }
@@ -230,7 +234,7 @@ impl<'a> Texts<'a> {
         self.ends.len() as u32 - 1
     }
 
-    fn present(&mut self, text: &'a str) -> Option<u32> {
+    fn index_if_nonempty(&mut self, text: &'a str) -> Option<u32> {
         (!text.is_empty()).then(|| self.index(text))
     }
 }
@@ -241,7 +245,8 @@ mod tests {
 
     #[test]
     fn short_and_long_references_are_read_back() {
-        let (pairs, mut references) = ([0, 254, 255, 1, 256, 0x1_0000, 0x7fff_ffff], Vec::new());
+        let pairs = [0, 254, 255, 1, 256, 0x1_0000, 0x7fff_ffff];
+        let mut references = Vec::new();
         pairs
             .iter()
             .for_each(|pair| push_reference(&mut references, *pair as u32));

@@ -7,7 +7,7 @@ use ringscrape_wal::scrape::Scrape;
 use std::sync::Arc;
 use xxhash_rust::xxh3::xxh3_64;
 
-/// Whose samples these are to a receiver's HA tracker.
+/// The replica that a receiver's HA tracker attributes samples to.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Replica {
     /// They have no `__replica__`.
@@ -21,7 +21,9 @@ pub(crate) enum Replica {
 impl Replica {
     /// The replica in these encoded labels.
     pub(crate) fn of_series(labels: &[u8]) -> Self {
-        let (mut at, mut replica, mut cluster) = (0, None, 0);
+        let mut at = 0;
+        let mut replica = None;
+        let mut cluster = 0;
         while let Ok((name, value)) = get_label(labels, &mut at) {
             match name {
                 "__replica__" => replica = Some(xxh3_64(value.as_bytes())),
@@ -33,11 +35,11 @@ impl Replica {
     }
 
     /// The replica of a scrape, unless none of it is sent. Its last series, which the engine adds,
-    /// has that of the target. Its first shows whether the page brings its own, as `/federate`
-    /// does.
+    /// has the target's replica. Its first series shows whether the scraped page has replica labels
+    /// of its own, as `/federate` does.
     ///
-    /// A series' own `cluster` alone makes no other replica. Many exporters have such a label, and
-    /// a tracker allows only a few clusters.
+    /// A series' own `cluster` label alone does not make it another replica. Many exporters have
+    /// such a label, and a tracker allows only a few clusters.
     pub(crate) fn of_scrape(
         scrape: &Scrape,
         target: &TargetLabels,
@@ -51,9 +53,13 @@ impl Replica {
                 None => Self::at_edge(&*labels.get(), run, is_last, target),
             }
         };
-        let (live, stale) = (scrape.layout.runs.iter(), scrape.stale.iter());
-        let first = (live.clone().chain(stale.clone())).find_map(|run| of_run(run, false))?;
-        let last = (stale.chain(live).rev()).find_map(|run| of_run(run, true))?;
+        let live = scrape.layout.runs.iter();
+        let stale = scrape.stale.iter();
+        let first = live
+            .clone()
+            .chain(stale.clone())
+            .find_map(|run| of_run(run, false))?;
+        let last = stale.chain(live).rev().find_map(|run| of_run(run, true))?;
         Some(match (first, last) {
             (Self::None, Self::None) => last,
             (Self::One { replica: a, .. }, Self::One { replica: b, .. }) if a == b => last,

@@ -4,14 +4,14 @@ use super::wire::{TAG_SAMPLES, varint_len};
 
 /// An encoded `samples` field with a replaceable value: `0x12 len { 0x09 value:8 0x10 timestamp }`.
 #[derive(Debug, Clone, Default)]
-pub(crate) struct Stamp {
+pub(crate) struct SampleStamp {
     /// The encoded field, padded for copies of a fixed size.
     bytes: [u8; 32],
     len: usize,
     pub(crate) timestamp_ms: i64,
 }
 
-impl Stamp {
+impl SampleStamp {
     /// Where the value is.
     pub(crate) const VALUE: std::ops::Range<usize> = 3..11;
     /// Where the timestamp begins.
@@ -45,13 +45,13 @@ impl Stamp {
 
     /// Sets the value and returns the padded bytes and the field's length.
     #[inline]
-    pub(crate) fn wide(&mut self, value_bits: u64) -> (&[u8], usize) {
+    pub(crate) fn with_value_padded(&mut self, value_bits: u64) -> (&[u8], usize) {
         self.bytes[3..11].copy_from_slice(&value_bits.to_le_bytes());
         (&self.bytes, self.len)
     }
 
     #[inline]
-    pub(crate) fn with(&mut self, value_bits: u64) -> &[u8] {
+    pub(crate) fn with_value(&mut self, value_bits: u64) -> &[u8] {
         self.bytes[3..11].copy_from_slice(&value_bits.to_le_bytes());
         &self.bytes[..self.len]
     }

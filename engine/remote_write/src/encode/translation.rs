@@ -1,5 +1,5 @@
-//! Gives series the names that they have after the collector has made OTLP of them, and remote
-//! write of that.
+//! Gives series the names that they would have after the OpenTelemetry Collector has converted them
+//! to OTLP and back to remote write.
 //!
 //! Source: prometheus/otlptranslator, metric_namer.go and label_namer.go.
 
@@ -17,11 +17,11 @@ impl<'a> Translator<'a> {
         Self(Families::of(vec![block]), None)
     }
 
-    /// Looks a series up before the rules run, and tells them its family if they ask.
+    /// Looks up a series' family before the rules run, and sets it as a label if a rule reads that.
     pub(super) fn begin(&mut self, labels: &mut LabelsBuilder, reads_family: bool) {
         let name = labels.text("__name__").to_owned();
         let found = self.0.find(&name);
-        if let Some((family, _, _)) = found.filter(|it| reads_family && it.1 != Role::Value) {
+        if let Some((family, _, _)) = found.filter(|entry| reads_family && entry.1 != Role::Value) {
             let is_counter = family.kind == FamilyKind::Counter;
             let ending = if is_counter { "_total" } else { "" };
             labels.set_text(FAMILY_LABEL, &format!("{}{ending}", family.name));
@@ -29,7 +29,7 @@ impl<'a> Translator<'a> {
         self.1 = found.map(|(family, role, _)| (family.kind, role));
     }
 
-    /// Renames what the rules have made of it.
+    /// Translates the series' name and bound after the rules have run.
     pub(super) fn finish(&self, labels: &mut LabelsBuilder, adds_suffixes: bool) -> Verdict {
         let (kind, role) = self.1.unwrap_or((FamilyKind::Unknown, Role::Value));
         if let Some(name) = role.bound_name()

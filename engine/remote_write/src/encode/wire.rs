@@ -91,7 +91,7 @@ impl Iterator for SeriesWalk<'_> {
 pub(crate) fn kind_and_time(series: &[u8], histograms: u64) -> Option<(bool, i64)> {
     fn field(message: &[u8], number: u64) -> Option<Value<'_>> {
         let mut fields = Fields::new(message).map_while(Result::ok);
-        fields.find_map(|(own, value)| (own == number).then_some(value))
+        fields.find_map(|(field_number, value)| (field_number == number).then_some(value))
     }
     let (is_histogram, timestamp) = match field(series, 2) {
         Some(sample) => (false, field(sample.bytes().ok()?, 2)),
@@ -130,7 +130,9 @@ pub(crate) fn varint_word(len: usize) -> (u64, usize) {
         0..0x80 => (len as u64, 1),
         0x80..0x4000 => ((len & 0x7f | 0x80 | (len >> 7) << 8) as u64, 2),
         _ => {
-            let (mut rest, mut word, mut count) = (len as u64, 0, 0);
+            let mut rest = len as u64;
+            let mut word = 0;
+            let mut count = 0;
             while rest >= 0x80 {
                 word |= (rest & 0x7f | 0x80) << (8 * count);
                 rest >>= 7;

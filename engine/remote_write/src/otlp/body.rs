@@ -1,4 +1,4 @@
-//! Compresses and decompresses the messages of OTLP.
+//! Compresses and decompresses OTLP messages.
 
 use crate::compress::library::{Compression, Compressor, Form, Message};
 use bytes::Bytes;
@@ -6,8 +6,8 @@ use libdeflater::Decompressor;
 use ringscrape_model::otlp::Encoding;
 use std::io::Read as _;
 
-/// What stands for OTLP wherever a `Form` is needed, which can only name remote write. Like 2.0, it
-/// has its metadata with the samples, and its records are not merged.
+/// The placeholder for OTLP wherever a `Form` is needed, which can only describe remote write. It
+/// is 2.0 because OTLP also has its metadata with the samples, and its records are not merged.
 pub(crate) const FORM: Form = Form {
     message: Message::V2,
     compression: Compression::Snappy,

@@ -1,12 +1,13 @@
 //! Keeps the labels of a relabelled block in the form that OTLP needs, so that they are read once.
 //!
 //! A series is a name, a *set* of labels, and perhaps a *bound* (`le` or `quantile`). Each distinct
-//! name, set and label is stored once, so a histogram's series take little more than one.
+//! name, set and label is stored once, so a histogram's series take little more memory than a
+//! single series.
 
-use super::origins::is_of_origin;
+use super::origins::is_origin_label;
 use super::wire::{attribute, put_attribute, tag};
 use crate::encode::TargetLabels;
-use crate::encode::generations::Generations;
+use crate::encode::generations::GenerationalCache;
 use crate::encode::labels::segments;
 use crate::encode::wire::{get_content, get_label, get_varint, put_varint};
 use ahash::AHashMap;
@@ -23,15 +24,15 @@ const BYTES_MAX: usize = 512 << 20;
 /// An attribute of up to this size is copied with stores of a fixed size.
 const COPY_BYTES: usize = 48;
 
-/// Indexes into a catalog.
+/// A series, as indexes into a catalog's names, sets and bounds.
 #[derive(Debug, Clone, Copy)]
-pub(super) struct Series {
+pub(super) struct CatalogSeries {
     pub(super) name: u32,
     pub(super) set: u32,
     pub(super) bound: u32,
 }
 
-impl Series {
+impl CatalogSeries {
     /// The `name` of a series that relabelling has dropped, and the `bound` of one without any.
     pub(super) const NONE: u32 = u32::MAX;
     /// The `name` of a series that has none, or cannot be read.
@@ -48,12 +49,12 @@ impl Series {
 
 #[derive(Debug, Clone, Copy)]
 #[repr(Rust, packed(4))]
-pub(super) struct Set {
+pub(super) struct LabelSet {
     /// The sum of the labels' hashes, which is the same in all blocks of a target.
     pub(super) hash: u64,
-    /// The list of the labels that a point has.
+    /// The offset in `Catalog::lists` of the labels that become the point's attributes.
     pub(super) attributes: u32,
-    /// The list of the labels that go to its resource and scope.
+    /// The offset in `Catalog::lists` of the labels that go to the point's resource and scope.
     pub(super) origin: u32,
     /// The size of the attributes that are not the target's.
     pub(super) bytes: u32,
@@ -64,7 +65,7 @@ pub(super) struct Bound {
     /// NaN if the label has no number.
     pub(super) value: f64,
     /// A set with only this label.
-    pub(super) label: Set,
+    pub(super) label: LabelSet,
 }
 
 /// Encoded attributes, by index.
@@ -92,9 +93,9 @@ impl Texts {
 #[derive(Debug, Default)]
 pub(super) struct TargetAttributes {
     texts: Texts,
-    /// The hash of their names, on which a catalog depends.
-    names: u64,
-    /// The size of those that go to points.
+    /// The hash of the label names, on which a catalog depends.
+    names_hash: u64,
+    /// The size of the attributes that go to points, rather than to the resource or scope.
     pub(super) bytes: u32,
 }
 
@@ -103,8 +104,8 @@ impl TargetAttributes {
         let mut own = Self::default();
         for label in (0..=u16::MAX).map_while(|index| labels.get(index)) {
             let index = own.texts.push(label);
-            own.names = xxh3_64_with_seed(label.0.as_bytes(), own.names);
-            if !is_of_origin(label.0) && !label.0.starts_with(Target::ATTRIBUTE_PREFIX) {
+            own.names_hash = xxh3_64_with_seed(label.0.as_bytes(), own.names_hash);
+            if !is_origin_label(label.0) && !label.0.starts_with(Target::ATTRIBUTE_PREFIX) {
                 own.bytes += own.texts.get(index as usize).len() as u32;
             }
         }
@@ -113,16 +114,18 @@ impl TargetAttributes {
     }
 }
 
+/// The series of one relabelled block, with their labels encoded as OTLP attributes.
 #[derive(Debug, Clone, Default)]
 pub(super) struct Catalog {
-    pub(super) series: Vec<Series>,
-    pub(super) sets: Vec<Set>,
+    pub(super) series: Vec<CatalogSeries>,
+    pub(super) sets: Vec<LabelSet>,
     pub(super) bounds: Vec<Bound>,
-    /// The series of `start_time_metrics`, each as its name's index there and its own index.
-    pub(super) starts: Box<[(usize, u32)]>,
+    /// The series named in `start_time_metrics`, each as its index in that setting and its index in
+    /// the block.
+    pub(super) start_time_series: Box<[(usize, u32)]>,
     /// Where each name is in `spelled`, before and after write relabelling.
     names: Vec<[Range<u32>; 2]>,
-    spelled: String,
+    name_text: String,
     texts: Texts,
     /// A list is its number of labels and then a varint for each: twice its index, plus 1 if it is
     /// the target's.
@@ -130,36 +133,36 @@ pub(super) struct Catalog {
 }
 
 impl Catalog {
-    fn new(logged: &Block, sent: &Block, target: &TargetLabels, settings: &Conversion) -> Self {
-        let before = logged.labels.peek();
-        let after = match std::ptr::eq(logged, sent) {
+    fn new(original: &Block, sent: &Block, target: &TargetLabels, settings: &Conversion) -> Self {
+        let before = original.labels.peek();
+        let after = match std::ptr::eq(original, sent) {
             true => before.clone(),
             false => sent.labels.peek(),
         };
         let mut builder = Builder::default();
         if let Some(resource) = &settings.resource {
-            builder.moved = &resource.labels;
+            builder.resource_labels = &resource.labels;
         }
         let starts = (0..before.entries.len() as u32).filter_map(|index| {
             let is_it = |name: &String| name_of(&before, index) == Some(name);
             Some((settings.start_time_metrics.iter().position(is_it)?, index))
         });
         let series = (0..after.entries.len().min(before.entries.len()) as u32).map(|index| {
-            let series = builder.series((&before, &after), index, target);
-            series.unwrap_or(Series::unsent(Series::MALFORMED))
+            let series = builder.series(&before, &after, index, target);
+            series.unwrap_or(CatalogSeries::unsent(CatalogSeries::MALFORMED))
         });
-        // A copy has no spare room, and leaves no gaps in the heap as shrinking would.
+        // A copy has no spare capacity, and leaves no gaps in the heap as shrinking would.
         Self {
             series: series.collect(),
-            starts: starts.collect(),
+            start_time_series: starts.collect(),
             ..builder.catalog.clone()
         }
     }
 
-    /// Starts to load all of it into the CPU's cache.
+    /// Prefetches all its arrays into the CPU's cache.
     pub(super) fn prefetch(&self) {
         prefetch(&*self.names);
-        prefetch(&*self.spelled);
+        prefetch(&*self.name_text);
         prefetch(&*self.series);
         prefetch(&*self.sets);
         prefetch(&*self.bounds);
@@ -170,11 +173,11 @@ impl Catalog {
 
     /// Each name before and after write relabelling.
     pub(super) fn names(&self) -> impl ExactSizeIterator<Item = [&str; 2]> {
-        let text = |at: &Range<u32>| &self.spelled[at.start as usize..at.end as usize];
+        let text = |at: &Range<u32>| &self.name_text[at.start as usize..at.end as usize];
         self.names.iter().map(move |both| both.each_ref().map(text))
     }
 
-    /// Each attribute of a list with all that follows it, and its length.
+    /// For each attribute of a list: a slice that begins with it, and its length.
     #[inline(always)]
     fn list<'a>(
         &'a self,
@@ -183,14 +186,15 @@ impl Catalog {
     ) -> impl Iterator<Item = (&'a [u8], usize)> {
         let mut at = list as usize;
         let count = get_varint(&self.lists, &mut at).expect("BUG: a list is cut short");
-        let both = [&self.texts, &target.texts].map(|own| (&own.bytes[..], &own.bounds[..]));
+        let both = [&self.texts, &target.texts].map(|texts| (&texts.bytes[..], &texts.bounds[..]));
         let lists = &self.lists[..];
         (0..count).map(
             #[inline(always)]
             move |_| {
                 let label = get_varint(lists, &mut at).expect("BUG: a list is cut short") as usize;
                 let (bytes, bounds) = both[label & 1];
-                let (start, end) = (bounds[label >> 1], bounds[(label >> 1) + 1]);
+                let start = bounds[label >> 1];
+                let end = bounds[(label >> 1) + 1];
                 (&bytes[start as usize..], (end - start) as usize)
             },
         )
@@ -216,7 +220,8 @@ impl Catalog {
         list: u32,
         target: &'a TargetAttributes,
     ) -> impl Iterator<Item = (&'a str, &'a str)> {
-        let pair = |(own, _): (&'a [u8], _)| &own[get_content(own, &mut 1).unwrap_or_default()];
+        let pair =
+            |(bytes, _): (&'a [u8], _)| &bytes[get_content(bytes, &mut 1).unwrap_or_default()];
         self.list(list, target).map(pair).map(attribute)
     }
 
@@ -234,13 +239,13 @@ impl Catalog {
             + size_of_val(&*self.bounds)
             + size_of_val(&*self.names)
             + size_of_val(&*self.texts.bounds)
-            + (self.spelled.len() + self.texts.bytes.len() + self.lists.len())
+            + (self.name_text.len() + self.texts.bytes.len() + self.lists.len())
     }
 }
 
 #[derive(Debug, Clone, Copy)]
 struct Label {
-    /// As in a list.
+    /// The label's number as it is encoded in `Catalog::lists`.
     number: u32,
     hash: u64,
     bytes: u32,
@@ -250,36 +255,39 @@ struct Label {
 #[derive(Default)]
 struct Builder<'a> {
     catalog: Catalog,
-    /// `resource.labels`.
-    moved: &'a [String],
+    /// The labels that the setting `resource.labels` moves to the resource.
+    resource_labels: &'a [String],
     names: AHashMap<[&'a str; 2], u32>,
     labels: AHashMap<(&'a str, &'a str), Label>,
     holes: AHashMap<u16, Option<Label>>,
     lists: AHashMap<u64, u32>,
     sets: AHashMap<u64, u32>,
     bounds: AHashMap<u32, u32>,
-    of_series: Vec<Label>,
+    series_labels: Vec<Label>,
 }
 
 impl<'a> Builder<'a> {
     fn series(
         &mut self,
-        (logged, sent): (&'a BlockLabels, &'a BlockLabels),
+        original: &'a BlockLabels,
+        sent: &'a BlockLabels,
         index: u32,
         target: &TargetLabels,
-    ) -> Option<Series> {
+    ) -> Option<CatalogSeries> {
         let (range, holes) = sent.entry(index);
         if range.is_empty() && holes.is_empty() {
-            return Some(Series::unsent(Series::NONE));
+            return Some(CatalogSeries::unsent(CatalogSeries::NONE));
         }
         let name = name_of(sent, index)?;
-        let names = [name_of(logged, index).unwrap_or(name), name];
+        let names = [name_of(original, index).unwrap_or(name), name];
         let is_bucket = name.ends_with("_bucket");
         let bound_name = if is_bucket { "le" } else { "quantile" };
-        let (mut own, mut bound) = (std::mem::take(&mut self.of_series), Series::NONE);
+        let mut own = std::mem::take(&mut self.series_labels);
+        let mut bound = CatalogSeries::NONE;
         own.clear();
         for (text, hole) in segments(range, holes) {
-            let (text, mut at) = (sent.bytes.get(text)?, 0);
+            let text = sent.bytes.get(text)?;
+            let mut at = 0;
             while at < text.len() {
                 match get_label(text, &mut at).ok()? {
                     ("__name__", _) => {}
@@ -290,15 +298,16 @@ impl<'a> Builder<'a> {
             own.extend(hole.and_then(|hole| self.hole(hole, target)));
         }
         let set = self.set(&own);
-        self.of_series = own;
-        let (all, spelled) = (&mut self.catalog.names, &mut self.catalog.spelled);
+        self.series_labels = own;
+        let all = &mut self.catalog.names;
+        let name_text = &mut self.catalog.name_text;
         let mut spell = |name: &str| {
-            if !spelled.ends_with(name) {
-                spelled.push_str(name);
+            if !name_text.ends_with(name) {
+                name_text.push_str(name);
             }
-            (spelled.len() - name.len()) as u32..spelled.len() as u32
+            (name_text.len() - name.len()) as u32..name_text.len() as u32
         };
-        Some(Series {
+        Some(CatalogSeries {
             name: intern(&mut self.names, names, all, || names.map(&mut spell)),
             set: intern(&mut self.sets, set.hash, &mut self.catalog.sets, || set),
             bound,
@@ -313,7 +322,7 @@ impl<'a> Builder<'a> {
                 number: index << 1,
                 hash: xxh3_64(encoded),
                 bytes: encoded.len() as u32,
-                is_of_origin: leaves_point(label.0, self.moved),
+                is_of_origin: is_resource_or_scope_label(label.0, self.resource_labels),
             }
         })
     }
@@ -324,37 +333,50 @@ impl<'a> Builder<'a> {
                 number: u32::from(index) << 1 | 1,
                 hash: xxh3_64(&index.to_le_bytes()),
                 bytes: 0,
-                is_of_origin: leaves_point(target.get(index)?.0, self.moved),
+                is_of_origin: is_resource_or_scope_label(
+                    target.get(index)?.0,
+                    self.resource_labels,
+                ),
             })
         })
     }
 
     fn bound(&mut self, text: (&'a str, &'a str)) -> u32 {
         let own = self.label(text);
-        let (label, all) = (self.set(&[own]), &mut self.catalog.bounds);
+        let label = self.set(&[own]);
+        let all = &mut self.catalog.bounds;
         intern(&mut self.bounds, own.number, all, || Bound {
             value: text.1.parse().unwrap_or(f64::NAN),
             label,
         })
     }
 
-    fn set(&mut self, labels: &[Label]) -> Set {
+    fn set(&mut self, labels: &[Label]) -> LabelSet {
         let mut list = |is_of_origin: bool| {
-            let own = labels.iter().filter(|one| one.is_of_origin == is_of_origin);
-            let hash = own.clone().map(|one| one.hash).fold(0, u64::wrapping_add);
+            let own = labels
+                .iter()
+                .filter(|label| label.is_of_origin == is_of_origin);
+            let hash = own
+                .clone()
+                .map(|label| label.hash)
+                .fold(0, u64::wrapping_add);
             *self.lists.entry(hash).or_insert_with(|| {
-                let (start, lists) = (self.catalog.lists.len(), &mut self.catalog.lists);
+                let start = self.catalog.lists.len();
+                let lists = &mut self.catalog.lists;
                 put_varint(lists, own.clone().count() as u64);
-                own.for_each(|one| put_varint(lists, one.number.into()));
+                own.for_each(|label| put_varint(lists, label.number.into()));
                 start as u32
             })
         };
-        let of_point = labels.iter().filter(|one| !one.is_of_origin);
-        Set {
-            hash: labels.iter().map(|one| one.hash).fold(0, u64::wrapping_add),
+        let of_point = labels.iter().filter(|label| !label.is_of_origin);
+        LabelSet {
+            hash: labels
+                .iter()
+                .map(|label| label.hash)
+                .fold(0, u64::wrapping_add),
             attributes: list(false),
             origin: list(true),
-            bytes: of_point.map(|one| one.bytes).sum(),
+            bytes: of_point.map(|label| label.bytes).sum(),
         }
     }
 }
@@ -372,50 +394,53 @@ pub(super) fn intern<K: Hash + Eq, T>(
     })
 }
 
-fn leaves_point(name: &str, moved: &[String]) -> bool {
-    is_of_origin(name) || moved.iter().any(|own| own == name)
+fn is_resource_or_scope_label(name: &str, resource_labels: &[String]) -> bool {
+    is_origin_label(name) || resource_labels.iter().any(|label| label == name)
 }
 
 fn name_of(block: &BlockLabels, index: u32) -> Option<&str> {
-    let (bytes, mut at) = (block.bytes.get(block.entry(index).0)?, 0);
+    let bytes = block.bytes.get(block.entry(index).0)?;
+    let mut at = 0;
     let mut labels = std::iter::from_fn(|| get_label(bytes, &mut at).ok());
     Some(labels.find(|label| label.0 == "__name__")?.1)
 }
 
 /// A catalog, and the relabelled block that it describes.
-type Kept = (Arc<Catalog>, Weak<Block>);
+type CachedCatalog = (Arc<Catalog>, Weak<Block>);
 
 /// One queue's catalogs.
 #[derive(Debug)]
-pub(crate) struct Catalogs(Generations<(u64, u64), Kept>);
+pub(crate) struct Catalogs(GenerationalCache<(u64, u64), CachedCatalog>);
 
 impl Default for Catalogs {
     fn default() -> Self {
-        Self(Generations::new(BYTES_MAX))
+        Self(GenerationalCache::new(BYTES_MAX))
     }
 }
 
 impl Catalogs {
     pub(super) fn get(
         &mut self,
-        (logged, sent): (&Block, &Arc<Block>),
-        (labels, attributes): (&TargetLabels, &TargetAttributes),
+        original: &Block,
+        sent: &Arc<Block>,
+        labels: &TargetLabels,
+        attributes: &TargetAttributes,
         settings: &Conversion,
     ) -> Arc<Catalog> {
-        let key = (sent.labels.id(), attributes.names);
+        let key = (sent.labels.id(), attributes.names_hash);
         if let Some((catalog, _)) = self.0.get(&key) {
-            prefetch(logged.shared_families());
+            prefetch(original.shared_families());
             return catalog;
         } else if self.0.has_grown() {
             self.sweep();
         }
-        let catalog = Arc::new(Catalog::new(logged, sent, labels, settings));
+        let catalog = Arc::new(Catalog::new(original, sent, labels, settings));
         let kept = (catalog.clone(), Arc::downgrade(sent));
         self.0.insert(key, kept, catalog.memory_bytes());
         catalog
     }
 
-    /// Frees those of blocks that no longer exist.
+    /// Frees the catalogs of blocks that no longer exist.
     pub(crate) fn sweep(&mut self) {
         self.0.retain(&|_, (_, block)| block.strong_count() > 0);
     }

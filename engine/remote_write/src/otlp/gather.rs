@@ -1,18 +1,21 @@
 //! Gathers the samples of one record into points, wherever in the record a point's series are.
+//!
+//! The staleness marker of a histogram that this process has never sent becomes one point of the
+//! declared type, as in the collector.
 
 mod resources;
 
-use super::catalog::{Catalog, Catalogs, Series, TargetAttributes, intern};
-use super::endings::{Ending, Endings, OfTarget};
-use super::meaning::Meaning;
+use super::catalog::{Catalog, CatalogSeries, Catalogs, TargetAttributes, intern};
+use super::endings::{LastEncoding, LastEncodings, TargetEncodings};
+use super::meaning::MetricMapping;
 use super::native;
-use super::plan::{Metric, Omission, Plan, Point};
-use super::values::{Lines, nanoseconds, put_exemplar, put_times};
-use super::wire::{Shape, attributes_field, part, put_attribute, put_fixed};
+use super::plan::{Metric, Omission, Point, PointPlan};
+use super::values::{PointValues, nanoseconds, put_exemplar, put_times};
+use super::wire::{DataType, attributes_field, part, put_attribute, put_fixed};
 use crate::encode::families::{Families, Role};
 use crate::encode::{TargetLabels, positions, tail_from, take};
 use ahash::{AHashMap, AHashSet};
-use resources::{Info, Resource};
+use resources::{InfoSource, Resource};
 use ringscrape_base::series::AUTOMATIC_NAMES;
 use ringscrape_model::otlp::Conversion;
 use ringscrape_wal::definition::{Block, FamilyKind, Route};
@@ -21,7 +24,7 @@ use std::sync::Arc;
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 const TARGET_INFO: &str = "target_info";
-/// Buffers are made ready for records of up to this size.
+/// Buffers are preallocated for records of up to this many samples.
 const SAMPLES_RESERVED: usize = 1 << 13;
 
 /// What decides a record's points, apart from its labels.
@@ -35,49 +38,52 @@ pub(crate) struct Options<'a> {
     pub(crate) timestamp_ms_min: Option<i64>,
 }
 
-/// The emptied buffers of the latest record. New ones would each land in another gap of the heap,
-/// and keep all those in memory.
+/// The emptied buffers of the latest record. Allocating new ones each time would fragment the heap.
 #[derive(Debug, Default)]
 pub(crate) struct Buffers {
-    plan: Plan,
+    plan: PointPlan,
     samples: Vec<(u32, Sample)>,
 }
 
 impl Buffers {
-    /// Keeps those of a plan that has been written, unless they are unusually large.
-    pub(crate) fn reuse(&mut self, mut plan: Plan) {
+    /// Keeps the buffers of a plan that has been written, unless they are unusually large.
+    pub(crate) fn reuse(&mut self, mut plan: PointPlan) {
         if plan.points.len() <= SAMPLES_RESERVED {
             plan.points.clear();
             plan.values.clear();
             plan.heads.clear();
             let spare = &mut self.plan;
-            (spare.points, spare.values, spare.heads) = (plan.points, plan.values, plan.heads);
+            spare.points = plan.points;
+            spare.values = plan.values;
+            spare.heads = plan.heads;
         }
     }
 }
 
 /// Makes the points of a record. `relabelled` is as `template` in `encode::encode`.
 pub(crate) fn gather(
-    (scrape, labels): (&Scrape, &TargetLabels),
+    scrape: &Scrape,
+    labels: &TargetLabels,
     options: Options<'_>,
-    (kept, endings, spare): (&mut Catalogs, &mut Endings, &mut Buffers),
+    (kept, endings, spare): (&mut Catalogs, &mut LastEncodings, &mut Buffers),
     relabelled: &mut dyn FnMut(&Arc<Block>) -> Option<Arc<Block>>,
-) -> Plan {
+) -> PointPlan {
     let target = TargetAttributes::new(labels);
     let live = scrape.layout.runs.iter().map(|run| (run, false));
     let count = scrape.layout.runs.len().min(1 << 8);
     let mut known = AHashMap::with_capacity(count);
-    let (mut blocks, mut catalogs) = (Vec::with_capacity(count), Vec::with_capacity(count));
+    let mut blocks = Vec::with_capacity(count);
+    let mut catalogs = Vec::with_capacity(count);
     let runs = live.chain(scrape.stale.iter().map(|run| (run, true)));
     let catalog_of_run = Vec::from_iter(runs.map(|(run, is_stale)| {
         intern(&mut known, (run.block.id, is_stale), &mut catalogs, || {
             blocks.push((&*run.block, is_stale));
             let sent = relabelled(&run.block);
             let sent = sent.as_ref().unwrap_or(&run.block);
-            kept.get((&run.block, sent), (labels, &target), options.conversion)
+            kept.get(&run.block, sent, labels, &target, options.conversion)
         })
     }));
-    catalogs.iter().for_each(|own| own.prefetch());
+    catalogs.iter().for_each(|catalog| catalog.prefetch());
     let no_sides = OptionalColumns::default();
     let mut gatherer = Gatherer {
         options,
@@ -86,15 +92,18 @@ pub(crate) fn gather(
         catalogs: &catalogs,
         names: Names::new(&blocks, &catalogs, scrape.route.has(Route::PUSHED)),
         groups: Groups::default(),
-        known: Known::default(),
+        known: PlanIndexes::default(),
         infos: Vec::new(),
-        timestamped: match &options.conversion.resource {
-            None => Info::Inherited,
-            Some(own) if own.separates_timestamped => Info::Timestamped,
-            Some(_) => Info::Current,
+        timestamped_info: match &options.conversion.resource {
+            None => InfoSource::Inherited,
+            Some(own) if own.separates_timestamped => InfoSource::Timestamped,
+            Some(_) => InfoSource::Current,
         },
         up: None,
-        start_ms: (options.conversion.start_time_metrics.first())
+        start_ms: options
+            .conversion
+            .start_time_metrics
+            .first()
             .and_then(|_| page_start_ms(scrape, &catalogs, &catalog_of_run)),
         endings: endings.take(scrape.target.key, scrape.timestamp_ms),
         at_ms: scrape.timestamp_ms,
@@ -109,8 +118,9 @@ pub(crate) fn gather(
     endings.put_back(scrape.target.key, gatherer.endings);
     let mut plan = gatherer.plan;
     plan.points.sort_by_key(|point| point.first);
-    (plan.catalogs, plan.target) = (catalogs, target);
-    plan.left = options.from..positions(scrape);
+    plan.catalogs = catalogs;
+    plan.target = target;
+    plan.unwritten_positions = options.from..positions(scrape);
     plan
 }
 
@@ -119,11 +129,11 @@ struct Sample {
     position: u32,
     catalog: u32,
     /// Its `name` is an index into `Names::all`.
-    series: Series,
+    series: CatalogSeries,
     time_ns: u64,
     bits: u64,
-    /// `Inherited` if it has a timestamp of its own.
-    info: Info,
+    /// `InfoSource::Inherited` if the sample has a timestamp of its own.
+    info: InfoSource,
 }
 
 impl Sample {
@@ -132,44 +142,50 @@ impl Sample {
     }
 }
 
-struct Name<'a> {
-    meaning: Meaning<'a>,
-    /// If a point can have several series, a number that all their names have.
+struct NameInfo<'a> {
+    mapping: MetricMapping<'a>,
+    /// If a point can consist of several series, an id that all their names share.
     stem: Option<u32>,
     is_automatic: bool,
     /// The latest point's scope and shape, and its metric.
-    latest: Option<((u32, Shape), u32)>,
+    latest: Option<((u32, DataType), u32)>,
 }
 
 /// The names of all catalogs.
 struct Names<'a> {
-    all: Vec<Name<'a>>,
-    /// Where those of each catalog begin.
+    all: Vec<NameInfo<'a>>,
+    /// The index in `all` at which the names of each catalog begin.
     starts: Vec<u32>,
-    /// Whether a `target_info` may end, so that markers need the resource as it was.
+    /// Whether a `target_info` may be going stale, so that staleness markers need the previous
+    /// resource.
     may_end_info: bool,
     may_have_info: bool,
-    /// Whether there are live series beside the automatic ones.
-    has_page: bool,
+    /// Whether the record has live series other than the automatic ones, such as `up`.
+    has_scraped_series: bool,
 }
 
 impl<'a> Names<'a> {
-    /// A pushed record may lack a part of a histogram, or its `target_info`. So each of its series
-    /// stands alone.
+    /// A pushed record may miss a part of a histogram, or its `target_info`. So each of its series
+    /// becomes a point of its own.
     fn new(blocks: &[(&'a Block, bool)], catalogs: &'a [Arc<Catalog>], is_pushed: bool) -> Self {
         let [live, stale] = [false, true].map(|is_stale| {
             let own = blocks
                 .iter()
                 .zip(catalogs)
-                .filter(|(one, _)| one.1 == is_stale);
-            let mut families = Families::of(own.clone().map(|(one, _)| one.0).collect());
-            families.settle(own.map(|(one, catalog)| (one.0, catalog.names().map(|it| it[0]))));
+                .filter(|(entry, _)| entry.1 == is_stale);
+            let mut families = Families::of(own.clone().map(|(entry, _)| entry.0).collect());
+            families.resolve_conflicts(
+                own.map(|(entry, catalog)| (entry.0, catalog.names().map(|name| name[0]))),
+            );
             families
         });
-        let mut all = Vec::with_capacity(catalogs.iter().map(|own| own.names().len()).sum());
-        let (mut starts, mut may_end_info) = (Vec::with_capacity(catalogs.len()), false);
-        let mut has_page = is_pushed;
-        let (mut bare, mut with_total) = (Vec::new(), AHashSet::new());
+        let mut all =
+            Vec::with_capacity(catalogs.iter().map(|catalog| catalog.names().len()).sum());
+        let mut starts = Vec::with_capacity(catalogs.len());
+        let mut may_end_info = false;
+        let mut has_scraped_series = is_pushed;
+        let mut bare = Vec::new();
+        let mut with_total = AHashSet::new();
         for (catalog, &(_, is_stale)) in catalogs.iter().zip(blocks) {
             starts.push(all.len() as u32);
             for names in catalog.names() {
@@ -187,57 +203,57 @@ impl<'a> Names<'a> {
                     }
                 }
                 let is_automatic = AUTOMATIC_NAMES.contains(&names[0]);
-                has_page |= !is_stale && !is_automatic;
-                all.push(Name {
-                    meaning: Meaning::new(names, found),
+                has_scraped_series |= !is_stale && !is_automatic;
+                all.push(NameInfo {
+                    mapping: MetricMapping::new(names, found),
                     stem: None,
                     is_automatic,
                     latest: None,
                 });
             }
         }
-        // In OpenMetrics, Go declares a gauge `x` and a counter `x_total` under the same name.
-        // A scrape that was not logged for OTLP has only the counter's family.
+        // In OpenMetrics, Go declares a gauge `x` and a counter `x_total` under the same name. A
+        // scrape that was not written for an OTLP endpoint has only the counter's family.
         for (index, [logged, name]) in bare {
             if with_total.contains(logged) {
-                all[index].meaning = Meaning::plain(name);
-                all[index].meaning.kind = FamilyKind::Gauge;
+                all[index].mapping = MetricMapping::plain(name);
+                all[index].mapping.kind = FamilyKind::Gauge;
             }
         }
-        let has_created = all.iter().any(|name| name.meaning.role == Role::Created);
+        let has_created = all.iter().any(|name| name.mapping.role == Role::Created);
         let mut stems = AHashMap::new();
-        for (Name { meaning, stem, .. }, number) in all.iter_mut().zip(0..) {
-            let has_company = match meaning.role {
-                Role::Value => has_created && meaning.kind == FamilyKind::Counter,
-                role => role != Role::Misfit,
+        for (NameInfo { mapping, stem, .. }, number) in all.iter_mut().zip(0..) {
+            let is_multi_series = match mapping.role {
+                Role::Value => has_created && mapping.kind == FamilyKind::Counter,
+                role => role != Role::Unsupported,
             };
-            *stem = has_company.then(|| *stems.entry(meaning.stem()).or_insert(number));
+            *stem = is_multi_series.then(|| *stems.entry(mapping.stem()).or_insert(number));
         }
         Self {
-            may_have_info: !is_pushed && all.iter().any(|name| name.meaning.name == TARGET_INFO),
+            may_have_info: !is_pushed && all.iter().any(|name| name.mapping.name == TARGET_INFO),
             all,
             starts,
             may_end_info,
-            has_page,
+            has_scraped_series,
         }
     }
 }
 
 /// What a point's samples have in common: stem, labels and time, and whether they are stale.
-type Key = ((u32, u64, u64), bool);
+type PointKey = ((u32, u64, u64), bool);
 
 /// The samples that may share their point with others.
 #[derive(Default)]
 struct Groups {
-    indexes: AHashMap<Key, u32>,
-    keys: Vec<Key>,
-    /// Each with the index of its key.
+    indexes: AHashMap<PointKey, u32>,
+    keys: Vec<PointKey>,
+    /// Each sample with the index of its key.
     samples: Vec<(u32, Sample)>,
 }
 
 impl Groups {
     #[inline]
-    fn add(&mut self, key: Key, sample: Sample) {
+    fn add(&mut self, key: PointKey, sample: Sample) {
         let index = match self.samples.last() {
             Some((index, _)) if self.keys[*index as usize] == key => *index,
             _ => intern(&mut self.indexes, key, &mut self.keys, || key),
@@ -246,14 +262,14 @@ impl Groups {
     }
 }
 
-/// The indexes of what the plan has so far.
+/// Lookup tables for the resources, scopes and metrics that the plan has so far.
 #[derive(Default)]
-struct Known<'a> {
+struct PlanIndexes<'a> {
     resources: AHashMap<Resource<'a>, u32>,
     resources_in_order: Vec<Resource<'a>>,
-    scopes: AHashMap<(u64, Info), u32>,
-    latest_scope: Option<((u32, u32, Info), u32)>,
-    metrics: AHashMap<(u32, Shape, &'a str), u32>,
+    scopes: AHashMap<(u64, InfoSource), u32>,
+    latest_scope: Option<((u32, u32, InfoSource), u32)>,
+    metrics: AHashMap<(u32, DataType, &'a str), u32>,
 }
 
 struct Gatherer<'a> {
@@ -263,25 +279,26 @@ struct Gatherer<'a> {
     catalogs: &'a [Arc<Catalog>],
     names: Names<'a>,
     groups: Groups,
-    known: Known<'a>,
+    known: PlanIndexes<'a>,
     /// The samples of `target_info`, each with whether it may be sent.
     infos: Vec<(Sample, bool)>,
-    /// For the series with their own timestamps.
-    timestamped: Info,
+    /// The `target_info` to use for series that have their own timestamps.
+    timestamped_info: InfoSource,
     up: Option<Sample>,
-    /// For the points that have no start time of their own.
+    /// The start time for the points that have none of their own.
     start_ms: Option<i64>,
-    endings: OfTarget,
+    endings: TargetEncodings,
     at_ms: i64,
-    /// The latest custom bounds, which the endings of a family share.
+    /// The latest custom bounds, which the remembered encodings of a family share.
     bounds: Arc<[u8]>,
-    plan: Plan,
+    plan: PointPlan,
 }
 
 impl<'a> Gatherer<'a> {
-    /// Makes room for a usual record of so many samples, because growing takes far longer.
+    /// Preallocates for a typical record with this many samples, because growing is far slower.
     fn reserve(&mut self, samples: usize) {
-        let (names, samples) = (self.names.all.len(), samples.min(SAMPLES_RESERVED));
+        let names = self.names.all.len();
+        let samples = samples.min(SAMPLES_RESERVED);
         self.known.metrics.reserve(names);
         self.plan.metrics.reserve(names);
         self.plan.heads.reserve(160 * names.min(samples));
@@ -291,9 +308,12 @@ impl<'a> Gatherer<'a> {
     }
 
     fn read(&mut self, scrape: &Scrape, catalog_of_run: &[u32]) {
-        let (sides, values) = (self.sides, &scrape.values);
-        let (mut skipped, mut timestamps) = (&sides.skipped[..], &sides.timestamps[..]);
-        let (mut histograms, mut positions) = (&sides.histograms[..], 0..);
+        let sides = self.sides;
+        let values = &scrape.values;
+        let mut skipped = &sides.skipped[..];
+        let mut timestamps = &sides.timestamps[..];
+        let mut histograms = &sides.histograms[..];
+        let mut positions = 0..;
         let runs = scrape.layout.runs.iter().chain(&scrape.stale);
         for (run, &catalog) in runs.zip(catalog_of_run) {
             let all = &self.catalogs[catalog as usize].series;
@@ -307,14 +327,16 @@ impl<'a> Gatherer<'a> {
                     continue;
                 }
                 let bits = match is_stale {
-                    false => values.get(position as usize).map(|one| one.to_bits()),
+                    false => values.get(position as usize).map(|value| value.to_bits()),
                     true => Some(STALE_NAN_BITS),
                 };
                 let series = all.get(entry as usize);
-                let series = series.filter(|one| one.name != Series::MALFORMED);
+                let series = series.filter(|series| series.name != CatalogSeries::MALFORMED);
                 let omission = match (series.copied().zip(bits), nanoseconds(timestamp_ms)) {
                     (None, _) => Omission::Malformed,
-                    (Some((series, _)), _) if series.name == Series::NONE => Omission::Relabelled,
+                    (Some((series, _)), _) if series.name == CatalogSeries::NONE => {
+                        Omission::Relabelled
+                    }
                     _ if Some(timestamp_ms) < self.options.timestamp_ms_min => Omission::TooOld,
                     (_, None) => Omission::Unsupported,
                     (Some((mut series, bits)), Some(time_ns)) => {
@@ -325,7 +347,7 @@ impl<'a> Gatherer<'a> {
                             series,
                             time_ns,
                             bits,
-                            info: own.map_or(Info::Current, |_| Info::Inherited),
+                            info: own.map_or(InfoSource::Current, |_| InfoSource::Inherited),
                         };
                         self.add(sample, histogram.map(|side| &*side.bytes));
                         continue;
@@ -339,26 +361,29 @@ impl<'a> Gatherer<'a> {
 
     #[inline]
     fn add(&mut self, sample: Sample, histogram: Option<&[u8]>) {
-        let Name { meaning, stem, .. } = &self.names.all[sample.series.name as usize];
-        if self.names.may_have_info && meaning.name == TARGET_INFO && histogram.is_none() {
-            return (self.infos).push((sample, sample.position >= self.options.from));
+        let NameInfo { mapping, stem, .. } = &self.names.all[sample.series.name as usize];
+        if self.names.may_have_info && mapping.name == TARGET_INFO && histogram.is_none() {
+            return self
+                .infos
+                .push((sample, sample.position >= self.options.from));
         }
         match (histogram, *stem) {
             _ if sample.position < self.options.from => {}
             (Some(histogram), _) => self.add_native(sample, histogram),
-            (None, None) => match self.ending(&sample) {
-                Some(Ending::Native(shape, bounds)) => {
-                    let kind = (*shape, meaning.role != Role::Value);
-                    native::put_marker(kind.0, &bounds.clone(), &mut self.plan.values);
-                    self.add_point(sample, &[(0, sample)], kind, None);
+            (None, None) => match self.last_encoding(&sample) {
+                Some(LastEncoding::Native(data_type, bounds)) => {
+                    let data_type = *data_type;
+                    let is_plain = mapping.role != Role::Value;
+                    native::put_marker(data_type, &bounds.clone(), &mut self.plan.values);
+                    self.add_point(sample, &[(0, sample)], data_type, is_plain, None);
                 }
-                Some(Ending::Unsent) => self.omit(sample),
-                _ => self.add_alone(sample),
+                Some(LastEncoding::Unsent) => self.omit(sample),
+                _ => self.add_single(sample),
             },
             (None, Some(stem)) => {
                 let catalog = &self.catalogs[sample.catalog as usize];
                 let mut labels = catalog.sets[sample.series.set as usize].hash;
-                if !matches!(meaning.role, Role::Bucket | Role::Quantile)
+                if !matches!(mapping.role, Role::Bucket | Role::Quantile)
                     && let Some(bound) = catalog.bounds.get(sample.series.bound as usize)
                 {
                     labels = labels.wrapping_add(bound.label.hash);
@@ -369,134 +394,145 @@ impl<'a> Gatherer<'a> {
         }
     }
 
-    fn meaning(&self, sample: &Sample) -> &Meaning<'a> {
-        &self.names.all[sample.series.name as usize].meaning
+    fn mapping(&self, sample: &Sample) -> &MetricMapping<'a> {
+        &self.names.all[sample.series.name as usize].mapping
     }
 
     /// The key in `endings` of the point that a sample is, or is a part of.
-    fn ending_key(&self, sample: &Sample) -> u64 {
-        let meaning = self.meaning(sample);
+    fn encoding_key(&self, sample: &Sample) -> u64 {
+        let mapping = self.mapping(sample);
         let catalog = &self.catalogs[sample.catalog as usize];
-        let kind = (meaning.kind as u64) << 1 | u64::from(meaning.role == Role::Value);
+        let kind = (mapping.kind as u64) << 1 | u64::from(mapping.role == Role::Value);
         let labels = catalog.sets[sample.series.set as usize].hash;
-        xxh3_64_with_seed(meaning.metric.as_bytes(), labels ^ kind)
+        xxh3_64_with_seed(mapping.metric.as_bytes(), labels ^ kind)
     }
 
-    /// Notes how a sample went. `None` says that its family tells that.
+    /// Remembers how a sample was encoded. `None` means that this follows from its family.
     #[inline]
-    fn note(&mut self, sample: &Sample, ending: Option<Ending>) {
+    fn remember_encoding(&mut self, sample: &Sample, ending: Option<LastEncoding>) {
         match ending {
             _ if sample.is_stale() => None,
-            Some(own) => (self.endings).insert(self.ending_key(sample), (own, self.at_ms)),
+            Some(own) => self
+                .endings
+                .insert(self.encoding_key(sample), (own, self.at_ms)),
             None if self.endings.is_empty() => None,
-            None => self.endings.remove(&self.ending_key(sample)),
+            None => self.endings.remove(&self.encoding_key(sample)),
         };
     }
 
-    /// For a staleness marker, what was noted of the last sample.
+    /// For a staleness marker, how the series' last sample was encoded.
     #[inline(always)]
-    fn ending(&self, sample: &Sample) -> Option<&Ending> {
+    fn last_encoding(&self, sample: &Sample) -> Option<&LastEncoding> {
         let key =
-            (sample.is_stale() && !self.endings.is_empty()).then(|| self.ending_key(sample))?;
+            (sample.is_stale() && !self.endings.is_empty()).then(|| self.encoding_key(sample))?;
         Some(&self.endings.get(&key)?.0)
     }
 
     fn omit(&mut self, sample: Sample) {
-        (self.plan.omitted).push((sample.position, Omission::Unsupported));
+        self.plan
+            .omitted
+            .push((sample.position, Omission::Unsupported));
     }
 
     fn add_native(&mut self, mut sample: Sample, histogram: &[u8]) {
         let start = self.plan.values.len();
-        let Some(shape) = native::put(histogram, &mut self.plan.values) else {
-            self.note(&sample, Some(Ending::Unsent));
+        let Some(data_type) = native::put(histogram, &mut self.plan.values) else {
+            self.remember_encoding(&sample, Some(LastEncoding::Unsent));
             return self.omit(sample);
         };
-        let ending = (self.meaning(&sample).shape_alone(true) != Some(shape)).then(|| {
-            let bounds = part(&self.plan.values[start..], 7);
-            if *self.bounds != *bounds {
-                self.bounds = bounds.into();
-            }
-            Ending::Native(shape, self.bounds.clone())
-        });
-        self.note(&sample, ending);
+        let ending =
+            (self.mapping(&sample).single_point_type(true) != Some(data_type)).then(|| {
+                let bounds = part(&self.plan.values[start..], 7);
+                if *self.bounds != *bounds {
+                    self.bounds = bounds.into();
+                }
+                LastEncoding::Native(data_type, self.bounds.clone())
+            });
+        self.remember_encoding(&sample, ending);
         // An imported histogram is a staleness marker if its sum is one.
         sample.bits = super::wire::number(histogram, 3);
-        let is_plain = self.meaning(&sample).role != Role::Value;
-        self.add_point(sample, &[(0, sample)], (shape, is_plain), None)
+        let is_plain = self.mapping(&sample).role != Role::Value;
+        self.add_point(sample, &[(0, sample)], data_type, is_plain, None)
             .is_native = true;
     }
 
-    /// Adds a float as a point by itself, which is a plain one if it should have been a part.
-    fn add_alone(&mut self, sample: Sample) {
-        let shape = self.meaning(&sample).shape_alone(sample.is_stale());
-        if shape != Some(Shape::Exponential) {
+    /// Adds a float as a point by itself. It becomes a plain gauge if it should have been part of a
+    /// larger point.
+    fn add_single(&mut self, sample: Sample) {
+        let data_type = self.mapping(&sample).single_point_type(sample.is_stale());
+        if data_type != Some(DataType::Exponential) {
             put_fixed(&mut self.plan.values, 4, sample.bits);
         }
-        let kind = (shape.unwrap_or(Shape::Gauge), shape.is_none());
-        // A page or an imported record may not declare a bucket's histogram.
-        let meaning = self.meaning(&sample);
-        let is_bucket = sample.series.bound != Series::NONE
-            && meaning.kind == FamilyKind::Unknown
-            && meaning.name.ends_with("_bucket");
-        self.add_point(sample, &[(0, sample)], kind, None).is_plain |= is_bucket;
+        let is_plain = data_type.is_none();
+        let data_type = data_type.unwrap_or(DataType::Gauge);
+        // A scraped page or an imported record may have buckets without declaring their histogram.
+        let mapping = self.mapping(&sample);
+        let is_bucket = sample.series.bound != CatalogSeries::NONE
+            && mapping.kind == FamilyKind::Unknown
+            && mapping.name.ends_with("_bucket");
+        self.add_point(sample, &[(0, sample)], data_type, is_plain, None)
+            .is_plain |= is_bucket;
     }
 
-    /// Adds a series that makes no point with its family. Its bound is spelled as receivers spell
-    /// those of points, so that it stays the same series, unless two would become equal.
+    /// Adds a series that cannot form a point with its family. Its bound is formatted as receivers
+    /// format those of points, so that it stays the same series, unless two bounds would become
+    /// equal.
     fn add_part(&mut self, mut sample: Sample, keeps_spelling: bool) {
         let bounds = &self.catalogs[sample.catalog as usize].bounds;
         if let Some(bound) = bounds.get(sample.series.bound as usize)
-            && let Some(name) = self.meaning(&sample).role.bound_name()
+            && let Some(name) = self.mapping(&sample).role.bound_name()
             && (bound.value.is_finite() && !keeps_spelling)
         {
-            let field = attributes_field(Shape::Gauge.field());
+            let field = attributes_field(DataType::Gauge.field());
             put_attribute(&mut self.plan.values, field, name, &bound.value.to_string());
-            sample.series.bound = Series::NONE;
+            sample.series.bound = CatalogSeries::NONE;
         }
-        self.add_alone(sample);
+        self.add_single(sample);
     }
 
-    /// Returns their emptied buffer.
+    /// Makes points of the grouped samples, and returns their emptied buffer.
     fn add_groups(&mut self) -> Vec<(u32, Sample)> {
-        let (mut groups, mut lines) = (std::mem::take(&mut self.groups), Lines::default());
+        let mut groups = std::mem::take(&mut self.groups);
+        let mut lines = PointValues::default();
         if !groups.samples.is_sorted_by_key(|(index, _)| *index) {
             groups.samples.sort_by_key(|(index, _)| *index);
         }
         for group in groups.samples.chunk_by(|a, b| a.0 == b.0) {
-            let ((point, is_stale), mut named) = (groups.keys[group[0].0 as usize], group[0].1);
+            let (point, is_stale) = groups.keys[group[0].0 as usize];
+            let mut named = group[0].1;
             lines.clear();
             for (_, sample) in group {
                 let bounds = &self.catalogs[sample.catalog as usize].bounds;
                 let bound = bounds.get(sample.series.bound as usize);
-                let role = self.meaning(sample).role;
+                let role = self.mapping(sample).role;
                 let is_blank = is_stale && role != Role::Value;
                 let value = f64::from_bits(if is_blank { 0 } else { sample.bits });
-                lines.add(role, bound.map_or(f64::NAN, |one| one.value), value);
+                lines.add(role, bound.map_or(f64::NAN, |bound| bound.value), value);
                 if role == Role::Value {
                     named = *sample;
                 }
             }
-            let shape = match self.meaning(&named).kind {
-                FamilyKind::Histogram => Shape::Histogram,
-                FamilyKind::Summary => Shape::Summary,
-                _ => Shape::Counter,
+            let data_type = match self.mapping(&named).kind {
+                FamilyKind::Histogram => DataType::Histogram,
+                FamilyKind::Summary => DataType::Summary,
+                _ => DataType::Counter,
             };
-            // A stale point would also end those of its series that go on.
-            let goes_on = is_stale && groups.indexes.contains_key(&(point, false));
-            let is_plain = goes_on
-                || self.ending(&named).is_some()
-                || lines.put(shape, &mut self.plan.values).is_none();
-            self.note(&named, is_plain.then_some(Ending::Plain));
+            // A stale point would also end those of its series that are still live.
+            let has_live_series = is_stale && groups.indexes.contains_key(&(point, false));
+            let is_plain = has_live_series
+                || self.last_encoding(&named).is_some()
+                || lines.put(data_type, &mut self.plan.values).is_none();
+            self.remember_encoding(&named, is_plain.then_some(LastEncoding::Plain));
             if is_plain {
                 for (_, sample) in group {
-                    self.add_part(*sample, lines.has_one_twice);
+                    self.add_part(*sample, lines.has_duplicate);
                 }
                 continue;
             }
-            if matches!(self.meaning(&named).role, Role::Bucket | Role::Quantile) {
-                named.series.bound = Series::NONE;
+            if matches!(self.mapping(&named).role, Role::Bucket | Role::Quantile) {
+                named.series.bound = CatalogSeries::NONE;
             }
-            self.add_point(named, group, (shape, false), lines.start_ms());
+            self.add_point(named, group, data_type, false, lines.start_ms());
         }
         groups.samples.clear();
         groups.samples.shrink_to(SAMPLES_RESERVED);
@@ -510,25 +546,27 @@ impl<'a> Gatherer<'a> {
         &mut self,
         named: Sample,
         samples: &[(u32, Sample)],
-        (shape, is_plain): (Shape, bool),
+        data_type: DataType,
+        is_plain: bool,
         created_ms: Option<i64>,
     ) -> &mut Point {
-        let metric = self.metric(&named, shape, is_plain);
-        let (sides, Plan { values, points, .. }) = (self.sides, &mut self.plan);
+        let metric = self.metric(&named, data_type, is_plain);
+        let sides = self.sides;
+        let PointPlan { values, points, .. } = &mut self.plan;
         let mut start_ms = created_ms;
         if !sides.start_timestamps.is_empty() || self.start_ms.is_some() {
             let mut starts = tail_from(&sides.start_timestamps, named.position, |side| side.index);
             let start = take(&mut starts, named.position, |side| side.index);
-            let of_page = self.start_ms.filter(|_| shape != Shape::Gauge);
+            let of_page = self.start_ms.filter(|_| data_type != DataType::Gauge);
             start_ms = start.map(|side| side.timestamp_ms).or(start_ms).or(of_page);
         }
-        put_times(shape, (start_ms, named.time_ns), named.is_stale(), values);
+        put_times(data_type, start_ms, named.time_ns, named.is_stale(), values);
         let mut exemplars = 0;
         if self.options.exemplars && !sides.exemplars.is_empty() {
             for (_, sample) in samples {
                 let mut left = tail_from(&sides.exemplars, sample.position, |side| side.index);
-                while let Some(one) = take(&mut left, sample.position, |side| side.index) {
-                    exemplars += u32::from(put_exemplar(shape, one, values));
+                while let Some(exemplar) = take(&mut left, sample.position, |side| side.index) {
+                    exemplars += u32::from(put_exemplar(data_type, exemplar, values));
                 }
             }
         }
@@ -551,49 +589,57 @@ impl<'a> Gatherer<'a> {
     }
 
     #[inline(always)]
-    fn metric(&mut self, sample: &Sample, shape: Shape, is_plain: bool) -> u32 {
+    fn metric(&mut self, sample: &Sample, data_type: DataType, is_plain: bool) -> u32 {
         let scope = self.scope(sample);
         match &self.names.all[sample.series.name as usize].latest {
-            Some((latest, metric)) if *latest == (scope, shape) && !is_plain => *metric,
-            _ => self.other_metric(sample.series.name, scope, shape, is_plain),
+            Some((latest, metric)) if *latest == (scope, data_type) && !is_plain => *metric,
+            _ => self.intern_metric(sample.series.name, scope, data_type, is_plain),
         }
     }
 
     #[inline(never)]
-    fn other_metric(&mut self, name: u32, scope: u32, shape: Shape, is_plain: bool) -> u32 {
+    fn intern_metric(&mut self, name: u32, scope: u32, data_type: DataType, is_plain: bool) -> u32 {
         let name = &mut self.names.all[name as usize];
-        let mut meaning = match is_plain {
-            true => Meaning::plain(name.meaning.name),
-            false => name.meaning,
+        let mut mapping = match is_plain {
+            true => MetricMapping::plain(name.mapping.name),
+            false => name.mapping,
         };
         // A result of aggregation is declared by its output, whatever its inputs are.
-        if matches!(shape, Shape::Histogram | Shape::Exponential) {
-            meaning.kind = FamilyKind::Histogram;
+        if matches!(data_type, DataType::Histogram | DataType::Exponential) {
+            mapping.kind = FamilyKind::Histogram;
         }
-        let Plan { metrics, heads, .. } = &mut self.plan;
-        let key = (scope, shape, meaning.metric);
+        let PointPlan { metrics, heads, .. } = &mut self.plan;
+        let key = (scope, data_type, mapping.metric);
         let metric = intern(&mut self.known.metrics, key, metrics, || {
             let start = heads.len();
-            meaning.put_head(self.options.help, heads);
+            mapping.put_head(self.options.help, heads);
             let head = start..heads.len();
-            Metric { scope, shape, head }
+            Metric {
+                scope,
+                data_type,
+                head,
+            }
         });
-        name.latest = (!is_plain).then_some(((scope, shape), metric));
+        name.latest = (!is_plain).then_some(((scope, data_type), metric));
         metric
     }
 }
 
-/// The start time of a page, from the first of `start_time_metrics` that it has exactly once.
+/// The start time of a scraped page, from the first of `start_time_metrics` that it has exactly
+/// once.
 fn page_start_ms(scrape: &Scrape, catalogs: &[Arc<Catalog>], of_run: &[u32]) -> Option<i64> {
-    let (mut found, mut position) = (Vec::new(), 0);
+    let mut found = Vec::new();
+    let mut position = 0;
     for (run, catalog) in scrape.layout.runs.iter().zip(of_run) {
-        let starts = catalogs[*catalog as usize].starts.iter();
+        let starts = catalogs[*catalog as usize].start_time_series.iter();
         let own = starts.filter(|(_, entry)| (run.from..run.to).contains(entry));
         found.extend(own.map(|(rank, entry)| (*rank, position + entry - run.from)));
         position += run.to.saturating_sub(run.from);
     }
     found.sort_unstable();
-    let only = found.chunk_by(|a, b| a.0 == b.0).find(|it| it.len() == 1)?;
+    let only = found
+        .chunk_by(|a, b| a.0 == b.0)
+        .find(|group| group.len() == 1)?;
     let seconds = scrape.values.get(only[0].1 as usize)?;
     Some((seconds * 1e3).round() as i64).filter(|ms| *ms > 0)
 }

@@ -1,6 +1,6 @@
-//! Finds what the series of one name are to OTLP, from the families that their own record declares.
+//! Maps a series name to its OTLP metric, using the families that the series' own record declares.
 
-use super::wire::{Shape, put_attribute, tag};
+use super::wire::{DataType, put_attribute, tag};
 use crate::encode::families::Role;
 use crate::encode::wire::put_bytes;
 use ringscrape_base::series::AUTOMATIC_NAMES;
@@ -19,8 +19,9 @@ const UNITS: [(&str, &str); 26] = [
     ("celsius", "Cel"), ("hertz", "Hz"), ("ratio", "1"), ("percent", "%"),
 ];
 
+/// How the series of one name map to an OTLP metric.
 #[derive(Debug, Clone, Copy)]
-pub(super) struct Meaning<'a> {
+pub(super) struct MetricMapping<'a> {
     /// The series' name as it is sent.
     pub(super) name: &'a str,
     /// The name of its point's metric.
@@ -30,15 +31,15 @@ pub(super) struct Meaning<'a> {
     family: Option<&'a Family>,
 }
 
-impl<'a> Meaning<'a> {
+impl<'a> MetricMapping<'a> {
     /// `found` is what `Families::find` says of the name before write relabelling.
     pub(super) fn new(
-        [logged, name]: [&'a str; 2],
+        [original, name]: [&'a str; 2],
         found: Option<(&'a Family, Role, &str)>,
     ) -> Self {
         let Some((family, role, ending)) = found else {
             let mut plain = Self::plain(name);
-            if AUTOMATIC_NAMES.contains(&logged) {
+            if AUTOMATIC_NAMES.contains(&original) {
                 plain.kind = FamilyKind::Gauge;
             }
             return plain;
@@ -48,12 +49,12 @@ impl<'a> Meaning<'a> {
             name,
             metric: metric.unwrap_or(name),
             kind: family.kind,
-            role: metric.map_or(Role::Misfit, |_| role),
+            role: metric.map_or(Role::Unsupported, |_| role),
             family: Some(family),
         }
     }
 
-    /// That of a series without a family.
+    /// The mapping of a series without a family.
     pub(super) fn plain(name: &'a str) -> Self {
         Self {
             name,
@@ -71,14 +72,14 @@ impl<'a> Meaning<'a> {
         (stem.unwrap_or(self.metric), self.kind)
     }
 
-    /// The shape of a float that is a point by itself.
-    pub(super) fn shape_alone(&self, is_stale: bool) -> Option<Shape> {
+    /// The data type of a float sample that forms a point by itself.
+    pub(super) fn single_point_type(&self, is_stale: bool) -> Option<DataType> {
         match self.kind {
             _ if self.role != Role::Value => None,
-            FamilyKind::Unknown | FamilyKind::Gauge => Some(Shape::Gauge),
-            FamilyKind::Counter => Some(Shape::Counter),
-            FamilyKind::Info | FamilyKind::StateSet => Some(Shape::Sum),
-            FamilyKind::Histogram => is_stale.then_some(Shape::Exponential),
+            FamilyKind::Unknown | FamilyKind::Gauge => Some(DataType::Gauge),
+            FamilyKind::Counter => Some(DataType::Counter),
+            FamilyKind::Info | FamilyKind::StateSet => Some(DataType::Sum),
+            FamilyKind::Histogram => is_stale.then_some(DataType::Exponential),
             FamilyKind::GaugeHistogram | FamilyKind::Summary => None,
         }
     }

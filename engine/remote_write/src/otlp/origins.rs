@@ -1,6 +1,6 @@
 //! Converts between labels and a point's *origin*, which is its resource and its scope.
 
-use super::wire::{Open, attribute, part, parts, put_attribute, put_number, tag, text};
+use super::wire::{OpenMessage, attribute, part, parts, put_attribute, put_number, tag, text};
 use crate::encode::wire::{put_bytes, put_label};
 use ringscrape_exposition::protobuf::Fields;
 use ringscrape_model::labels::LabelsBuilder;
@@ -16,13 +16,14 @@ pub(super) const NAMESPACE: &str = "service.namespace";
 /// attributes that were a series' labels.
 const END_OF_LABELS: u8 = 2;
 const SCOPE_PREFIX: &str = "otel_scope_";
-/// It has no version, which some receivers would make a label of every series.
-const OWN_SCOPE: &str = "ringscrape";
+/// The default scope name. It has no version, which some receivers would add as a label to every
+/// series.
+const DEFAULT_SCOPE: &str = "ringscrape";
 
 type Labels<'a, 'b> = &'b [(&'a str, &'a str)];
 
-/// Whether a label leaves the point for its resource or scope.
-pub(super) fn is_of_origin(name: &str) -> bool {
+/// Whether a label goes to the point's resource or scope instead of its attributes.
+pub(super) fn is_origin_label(name: &str) -> bool {
     let is_of_scope = name.starts_with(SCOPE_PREFIX) && name != SCOPE_PREFIX;
     is_of_scope || IDENTITY.iter().any(|(label, _)| *label == name)
 }
@@ -38,27 +39,32 @@ pub(super) fn identity<'a>(labels: Labels<'a, '_>) -> Identity<'a> {
     IDENTITY.map(|(label, _)| value_of(labels, label))
 }
 
-/// That of an encoded `ResourceMetrics`.
+/// The identity of an encoded `ResourceMetrics`.
 pub(super) fn identity_of(resource: &[u8]) -> Identity<'_> {
     let first = || parts(part(resource, 1), 1).take(IDENTITY.len());
-    IDENTITY.map(|(_, name)| Some(first().map(attribute).find(|one| one.0 == name)?.1))
+    IDENTITY.map(|(_, name)| Some(first().map(attribute).find(|pair| pair.0 == name)?.1))
 }
 
 pub(super) fn hash(identity: Identity<'_>, seed: u64) -> u64 {
     let values = identity.iter().flatten();
-    values.fold(seed, |hash, one| xxh3_64_with_seed(one.as_bytes(), hash))
+    values.fold(seed, |hash, value| {
+        xxh3_64_with_seed(value.as_bytes(), hash)
+    })
 }
 
 /// Whether an attribute gives a resource's series another job or instance.
-pub(super) fn renames(identity: Identity<'_>, (name, value): (&str, &str)) -> bool {
+pub(super) fn changes_identity(identity: Identity<'_>, name: &str, value: &str) -> bool {
     let mut own = IDENTITY.iter().zip(identity);
-    name == NAMESPACE || own.any(|(names, own)| names.1 == name && own != Some(value))
+    name == NAMESPACE || own.any(|(names, current)| names.1 == name && current != Some(value))
 }
 
-/// The attributes for an endpoint with `resource`. `moved` has the labels that it names.
+/// The resource attributes for an endpoint with `resource`. `moved` has the labels that
+/// `resource.labels` names.
 pub(super) fn configured_attributes(
-    (identity, moved): (Identity<'_>, Labels<'_, '_>),
-    (target, info): (&Target, Labels<'_, '_>),
+    identity: Identity<'_>,
+    moved: Labels<'_, '_>,
+    target: &Target,
+    info: Labels<'_, '_>,
     settings: &Resource,
 ) -> LabelsBuilder {
     let mut all = LabelsBuilder::new();
@@ -97,15 +103,20 @@ pub(super) fn take_identity(all: &mut LabelsBuilder) -> Vec<(&'static str, Strin
 /// Like `resource_head`, for `configured_attributes`.
 pub(super) fn configured_head(mut all: LabelsBuilder, moved: Labels<'_, '_>) -> Vec<u8> {
     let mut out = Vec::new();
-    let resource = Open::new(&mut out, 1, 2);
-    for name in (IDENTITY.iter().map(|own| own.1)).chain(moved.iter().map(|label| label.0)) {
+    let resource = OpenMessage::new(&mut out, 1, 2);
+    for name in IDENTITY
+        .iter()
+        .map(|names| names.1)
+        .chain(moved.iter().map(|label| label.0))
+    {
         if all.get(name).is_some() {
             put_attribute(&mut out, 1, name, all.text(name));
             all.remove(name);
         }
     }
     put_number(&mut out, END_OF_LABELS, 0);
-    (all.iter()).for_each(|(name, _)| put_attribute(&mut out, 1, name, all.text(name)));
+    all.iter()
+        .for_each(|(name, _)| put_attribute(&mut out, 1, name, all.text(name)));
     resource.close(&mut out);
     out
 }
@@ -118,8 +129,10 @@ pub(super) fn resource_head(identity: Identity<'_>, info: Labels<'_, '_>) -> Vec
         .iter()
         .filter(|label| value_of(&own, label.0).is_none());
     let mut out = Vec::new();
-    let resource = Open::new(&mut out, 1, 1);
-    (own.iter().chain(more)).for_each(|(name, value)| put_attribute(&mut out, 1, name, value));
+    let resource = OpenMessage::new(&mut out, 1, 1);
+    own.iter()
+        .chain(more)
+        .for_each(|(name, value)| put_attribute(&mut out, 1, name, value));
     resource.close(&mut out);
     out
 }
@@ -127,8 +140,8 @@ pub(super) fn resource_head(identity: Identity<'_>, info: Labels<'_, '_>) -> Vec
 /// The fields of a `ScopeMetrics` that precede its metrics.
 pub(super) fn scope_head(labels: Labels<'_, '_>) -> Vec<u8> {
     let mut out = Vec::new();
-    let scope = Open::new(&mut out, 1, 1);
-    let name = value_of(labels, "otel_scope_name").unwrap_or(OWN_SCOPE);
+    let scope = OpenMessage::new(&mut out, 1, 1);
+    let name = value_of(labels, "otel_scope_name").unwrap_or(DEFAULT_SCOPE);
     put_bytes(&mut out, tag(1), name.as_bytes());
     for (name, value) in labels {
         match name.strip_prefix(SCOPE_PREFIX) {
@@ -144,25 +157,29 @@ pub(super) fn scope_head(labels: Labels<'_, '_>) -> Vec<u8> {
     out
 }
 
-/// Appends the labels of which these two heads were made, in the encoding of remote write 1.0.
+/// Appends the labels from which this resource and scope were built, in the encoding of remote
+/// write 1.0.
 pub(super) fn put_labels(resource: &[u8], scope: &[u8], out: &mut Vec<u8>) {
     let mut fields = Fields::new(part(resource, 1)).map_while(Result::ok);
     let end = fields.position(|(field, _)| field == u64::from(END_OF_LABELS));
     let attributes = parts(part(resource, 1), 1).take(end.unwrap_or(IDENTITY.len()));
     for (name, value) in attributes.map(attribute) {
-        let own = IDENTITY.iter().find(|(_, own)| *own == name);
-        if let Some(label) = own.map(|own| own.0).or(end.map(|_| name)) {
+        let own = IDENTITY
+            .iter()
+            .find(|(_, attribute_name)| *attribute_name == name);
+        if let Some(label) = own.map(|names| names.0).or(end.map(|_| name)) {
             put_label(out, label, value);
         }
     }
-    let (url, scope) = (text(scope, 3), part(scope, 1));
+    let url = text(scope, 3);
+    let scope = part(scope, 1);
     let fixed = [
         ("name", text(scope, 1)),
         ("version", text(scope, 2)),
         ("schema_url", url),
     ];
     for (name, value) in fixed.into_iter().chain(parts(scope, 3).map(attribute)) {
-        if !value.is_empty() && (name, value) != ("name", OWN_SCOPE) {
+        if !value.is_empty() && (name, value) != ("name", DEFAULT_SCOPE) {
             put_label(out, &format!("{SCOPE_PREFIX}{name}"), value);
         }
     }

@@ -4,8 +4,8 @@
 //! has samples on both sides.
 
 use super::catalog::{Catalog, TargetAttributes};
-use super::request::{Path, Points, Writer};
-use super::wire::{Open, Shape, attributes_field, put_attribute};
+use super::request::{OtlpRequest, PointPath, Writer};
+use super::wire::{DataType, OpenMessage, attributes_field, put_attribute};
 use crate::encode::{Counts, tail_from};
 use std::collections::BTreeMap;
 use std::ops::Range;
@@ -33,27 +33,28 @@ pub(super) struct Point {
     pub(super) catalog: u32,
     pub(super) set: u32,
     pub(super) bound: u32,
-    /// Where its fields other than attributes are in `Plan::values`.
+    /// Where its fields other than attributes are in `PointPlan::values`.
     pub(super) values: Range<usize>,
     pub(super) time_ns: u64,
     pub(super) exemplars: u32,
     pub(super) is_native: bool,
-    /// Whether it stands for a series that should have been a part of a point.
+    /// Whether it is a single series that could not be combined with the rest of its family.
     pub(super) is_plain: bool,
 }
 
 #[derive(Debug)]
 pub(super) struct Metric {
     pub(super) scope: u32,
-    pub(super) shape: Shape,
-    /// Where its fields other than data are in `Plan::heads`.
+    pub(super) data_type: DataType,
+    /// Where its fields other than data are in `PointPlan::heads`.
     pub(super) head: Range<usize>,
 }
 
+/// The OTLP points of one record, ready to be written to requests.
 #[derive(Debug, Default)]
-pub(crate) struct Plan {
+pub(crate) struct PointPlan {
     /// The positions that are not written yet.
-    pub(super) left: Range<u32>,
+    pub(super) unwritten_positions: Range<u32>,
     /// In the order of their first samples.
     pub(super) points: Vec<Point>,
     pub(super) values: Vec<u8>,
@@ -62,9 +63,10 @@ pub(crate) struct Plan {
     /// Each scope's resource and head.
     pub(super) scopes: Vec<(u32, Vec<u8>)>,
     pub(super) resources: Vec<Vec<u8>>,
-    /// By resource: the labels that its points have in place of its identity.
+    /// By resource: the labels that its points get as attributes, because the resource's identity
+    /// was removed.
     pub(super) identities: BTreeMap<u32, Vec<(&'static str, String)>>,
-    /// By position.
+    /// The samples that are in no point, sorted by position.
     pub(super) omitted: Vec<(u32, Omission)>,
     pub(super) catalogs: Vec<Arc<Catalog>>,
     pub(super) target: TargetAttributes,
@@ -72,7 +74,7 @@ pub(crate) struct Plan {
 
 /// The size of a slice.
 #[derive(Debug, Clone, Copy, Default)]
-pub(crate) struct Size {
+pub(crate) struct SliceSize {
     pub(crate) points: u32,
     pub(crate) bytes: usize,
 }
@@ -81,25 +83,29 @@ pub(crate) struct Size {
 #[derive(Debug, Default)]
 pub(crate) struct Written {
     pub(crate) counts: Counts,
-    /// Those that went as plain series.
+    /// The samples that were sent as single series instead of as part of a point.
     pub(crate) plain: u32,
-    /// Those that OTLP cannot carry.
+    /// The samples that OTLP cannot carry.
     pub(crate) unsupported: u32,
 }
 
-impl Plan {
+impl PointPlan {
     /// The position at which the next slice begins.
-    pub(crate) fn next(&self) -> u32 {
-        self.left.start
+    pub(crate) fn next_position(&self) -> u32 {
+        self.unwritten_positions.start
     }
 
     fn unwritten(&self) -> &[Point] {
-        tail_from(&self.points, self.left.start, |point| point.first)
+        tail_from(&self.points, self.unwritten_positions.start, |point| {
+            point.first
+        })
     }
 
     /// The size of the longest next slice within `limit`, or else of the shortest.
-    pub(crate) fn measure(&self, limit: Size) -> Size {
-        let (mut size, mut fitting, mut reach) = (Size::default(), Size::default(), 0);
+    pub(crate) fn measure(&self, limit: SliceSize) -> SliceSize {
+        let mut size = SliceSize::default();
+        let mut fitting = SliceSize::default();
+        let mut reach = 0;
         let mut has_metric = vec![false; self.metrics.len()];
         let mut has_scope = vec![false; self.scopes.len()];
         for point in self.unwritten() {
@@ -109,7 +115,7 @@ impl Plan {
             reach = reach.max(point.last);
             let catalog = &self.catalogs[point.catalog as usize];
             let bound = catalog.bounds.get(point.bound as usize);
-            let bound = bound.map_or(0, |one| one.label.bytes);
+            let bound = bound.map_or(0, |bound| bound.label.bytes);
             let attributes = catalog.sets[point.set as usize].bytes + bound + self.target.bytes;
             for (name, value) in self.identity(point.metric) {
                 size.bytes += 3 * FRAME_BYTES + name.len() + value.len();
@@ -139,30 +145,37 @@ impl Plan {
         self.identities.get(resource).map_or(&[], Vec::as_slice)
     }
 
-    fn path(&self, metric: u32) -> Path<'_> {
-        let Metric { scope, shape, head } = &self.metrics[metric as usize];
+    fn path(&self, metric: u32) -> PointPath<'_> {
+        let Metric {
+            scope,
+            data_type,
+            head,
+        } = &self.metrics[metric as usize];
         let (resource, scope) = &self.scopes[*scope as usize];
         let resource = &self.resources[*resource as usize];
-        Path {
-            heads: [resource, scope, &self.heads[head.clone()], shape.head()],
-            data_field: shape.field(),
+        PointPath {
+            heads: [resource, scope, &self.heads[head.clone()], data_type.head()],
+            data_field: data_type.field(),
         }
     }
 
     /// Appends the next slice, whose size is from `measure`.
-    pub(crate) fn write(&mut self, size: Size, to: &mut Points) -> Written {
+    pub(crate) fn write(&mut self, size: SliceSize, to: &mut OtlpRequest) -> Written {
         let (points, rest) = self.unwritten().split_at(size.points as usize);
-        let end = rest.first().map_or(self.left.end, |next| next.first);
+        let end = rest
+            .first()
+            .map_or(self.unwritten_positions.end, |next| next.first);
         let written = self.count(points, end);
-        let (mut writer, out) = (Writer::default(), &mut to.raw);
+        let mut writer = Writer::default();
+        let out = &mut to.raw;
         out.reserve(size.bytes);
         for of_metric in self.by_metric(points).chunk_by(|a, b| a.metric == b.metric) {
             let path = self.path(of_metric[0].metric);
             let field = attributes_field(path.data_field);
             writer.enter(path, out);
             for point in of_metric {
-                let (catalog, message) =
-                    (&self.catalogs[point.catalog as usize], Open::new(out, 1, 2));
+                let catalog = &self.catalogs[point.catalog as usize];
+                let message = OpenMessage::new(out, 1, 2);
                 let attributes = catalog.sets[point.set as usize].attributes;
                 for (name, value) in self.identity(point.metric) {
                     put_attribute(out, field, name, value);
@@ -177,13 +190,14 @@ impl Plan {
             }
         }
         writer.leave(0, out);
-        self.left.start = written.counts.end;
+        self.unwritten_positions.start = written.counts.end;
         written
     }
 
     /// Sorts points by resource, scope and metric, each in the order in which it first appears.
     fn by_metric<'a>(&self, points: &'a [Point]) -> Vec<&'a Point> {
-        let (mut places, mut used) = (vec![0; self.metrics.len()], Vec::new());
+        let mut places = vec![0; self.metrics.len()];
+        let mut used = Vec::new();
         for metric in points.iter().map(|point| point.metric as usize) {
             used.extend((places[metric] == 0).then_some(metric));
             places[metric] += 1;
@@ -205,7 +219,8 @@ impl Plan {
     }
 
     fn count(&self, points: &[Point], end: u32) -> Written {
-        let (mut written, mut newest_ns) = (Written::default(), 0);
+        let mut written = Written::default();
+        let mut newest_ns = 0;
         let counts = &mut written.counts;
         counts.end = end;
         for point in points {
@@ -216,8 +231,10 @@ impl Plan {
             newest_ns = newest_ns.max(point.time_ns);
         }
         counts.timestamp_ms_newest = (newest_ns / 1_000_000) as i64;
-        let omitted = tail_from(&self.omitted, self.left.start, |one| one.0);
-        for (_, omission) in omitted.iter().take_while(|one| one.0 < end) {
+        let omitted = tail_from(&self.omitted, self.unwritten_positions.start, |entry| {
+            entry.0
+        });
+        for (_, omission) in omitted.iter().take_while(|entry| entry.0 < end) {
             *match omission {
                 Omission::Relabelled => &mut counts.relabel_dropped,
                 Omission::TooOld => &mut counts.too_old,

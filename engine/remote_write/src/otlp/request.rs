@@ -3,11 +3,12 @@
 //! A point is inside four messages: resource, scope, metric and data. Each is written as its *head*
 //! followed by its children, so a part of a request only has to copy the heads above its points.
 
-use super::meaning::Meaning;
-use super::origins::{self, identity, is_of_origin, resource_head, scope_head};
+use super::meaning::MetricMapping;
+use super::origins::{self, identity, is_origin_label, resource_head, scope_head};
 use super::values::{nanoseconds, put_times};
 use super::wire::{
-    Open, Shape, attribute, attributes_field, number, parts, put_attribute, put_fixed, tag, text,
+    DataType, OpenMessage, attribute, attributes_field, number, parts, put_attribute, put_fixed,
+    tag, text,
 };
 use crate::encode::wire::{put_bytes, put_label};
 use ringscrape_exposition::protobuf::Fields;
@@ -16,15 +17,15 @@ use std::ops::RangeInclusive;
 
 /// An uncompressed request.
 #[derive(Debug, Default)]
-pub(crate) struct Points {
+pub(crate) struct OtlpRequest {
     pub(crate) raw: Vec<u8>,
-    /// The number of samples in each point, which the point does not show.
+    /// The number of samples in each point, which cannot be read from the point itself.
     pub(crate) samples: Vec<u32>,
 }
 
-/// The messages around a point. The same head is at the same address.
+/// The heads of the messages around a point. Heads are compared by address.
 #[derive(Debug, Clone, Copy, Default)]
-pub(super) struct Path<'a> {
+pub(super) struct PointPath<'a> {
     pub(super) heads: [&'a [u8]; 4],
     /// The field of `Metric` that has the data.
     pub(super) data_field: u8,
@@ -32,18 +33,18 @@ pub(super) struct Path<'a> {
 
 /// Begins and ends the messages around points.
 #[derive(Debug, Default)]
-pub(super) struct Writer<'a>(Vec<(&'a [u8], Open)>);
+pub(super) struct Writer<'a>(Vec<(&'a [u8], OpenMessage)>);
 
 impl<'a> Writer<'a> {
     /// Prepares for points at `path`.
-    pub(super) fn enter(&mut self, path: Path<'a>, out: &mut Vec<u8>) {
+    pub(super) fn enter(&mut self, path: PointPath<'a>, out: &mut Vec<u8>) {
         let both = self.0.iter().zip(path.heads);
         let kept = both.take_while(|(open, head)| std::ptr::eq(open.0, *head));
         let kept = kept.count();
         self.leave(kept, out);
         let frames = [(1, 3), (2, 3), (2, 2), (path.data_field, 2)];
-        for (head, (field, room)) in path.heads.into_iter().zip(frames).skip(kept) {
-            self.0.push((head, Open::new(out, field, room)));
+        for (head, (field, capacity)) in path.heads.into_iter().zip(frames).skip(kept) {
+            self.0.push((head, OpenMessage::new(out, field, capacity)));
             out.extend_from_slice(head);
         }
     }
@@ -68,7 +69,7 @@ fn open(message: &[u8], fields: RangeInclusive<u8>) -> (&[u8], u8, impl Iterator
 }
 
 /// The points of a request that this crate has written.
-fn points(raw: &[u8]) -> impl Iterator<Item = (Path<'_>, &[u8])> {
+fn points(raw: &[u8]) -> impl Iterator<Item = (PointPath<'_>, &[u8])> {
     parts(raw, 1).flat_map(|resource| {
         let (resource, _, scopes) = open(resource, 2..=2);
         scopes.flat_map(move |scope| {
@@ -77,56 +78,61 @@ fn points(raw: &[u8]) -> impl Iterator<Item = (Path<'_>, &[u8])> {
                 let (metric, data_field, mut data) = open(metric, 5..=11);
                 let (data, _, points) = open(data.next().unwrap_or_default(), 1..=1);
                 let heads = [resource, scope, metric, data];
-                points.map(move |point| (Path { heads, data_field }, point))
+                points.map(move |point| (PointPath { heads, data_field }, point))
             })
         })
     })
 }
 
-/// The resources of such a request, each after a hash of its job and instance.
+/// The resources of a request that this crate has written, each with a hash of its job and
+/// instance.
 pub(crate) fn resources(raw: &[u8]) -> impl Iterator<Item = (u64, &[u8])> {
     parts(raw, 1).map(|resource| (origins::hash(origins::identity_of(resource), 0), resource))
 }
 
 /// A request with the staleness marker of one gauge.
-pub(crate) fn marker(labels: &[(&str, &str)], timestamp_ms: i64) -> Vec<u8> {
-    let (shape, mut metric, mut point) = (Shape::Gauge, Vec::new(), Vec::new());
-    for (name, value) in labels.iter().filter(|label| !is_of_origin(label.0)) {
+pub(crate) fn stale_marker_request(labels: &[(&str, &str)], timestamp_ms: i64) -> Vec<u8> {
+    let data_type = DataType::Gauge;
+    let mut metric = Vec::new();
+    let mut point = Vec::new();
+    for (name, value) in labels.iter().filter(|label| !is_origin_label(label.0)) {
         match *name {
-            "__name__" => Meaning::plain(value).put_head(false, &mut metric),
-            _ => put_attribute(&mut point, attributes_field(shape.field()), name, value),
+            "__name__" => MetricMapping::plain(value).put_head(false, &mut metric),
+            _ => put_attribute(&mut point, attributes_field(data_type.field()), name, value),
         }
     }
     put_fixed(&mut point, 4, STALE_NAN_BITS);
     let time_ns = nanoseconds(timestamp_ms).unwrap_or(0);
-    put_times(shape, (None, time_ns), true, &mut point);
-    let (resource, scope) = (resource_head(identity(labels), &[]), scope_head(labels));
-    let heads = [&resource, &scope, &metric, shape.head()];
-    let (mut writer, mut out) = (Writer::default(), Vec::new());
-    let data_field = shape.field();
-    writer.enter(Path { heads, data_field }, &mut out);
+    put_times(data_type, None, time_ns, true, &mut point);
+    let resource = resource_head(identity(labels), &[]);
+    let scope = scope_head(labels);
+    let heads = [&resource, &scope, &metric, data_type.head()];
+    let mut writer = Writer::default();
+    let mut out = Vec::new();
+    let data_field = data_type.field();
+    writer.enter(PointPath { heads, data_field }, &mut out);
     put_bytes(&mut out, tag(1), &point);
     writer.leave(0, &mut out);
     out
 }
 
 /// Iterates over the points of a request, and copies each to one of two others.
-pub(crate) struct Cut<'a> {
-    points: Box<dyn Iterator<Item = (Path<'a>, &'a [u8])> + 'a>,
-    current: (Path<'a>, &'a [u8]),
+pub(crate) struct PointSplitter<'a> {
+    points: Box<dyn Iterator<Item = (PointPath<'a>, &'a [u8])> + 'a>,
+    current: (PointPath<'a>, &'a [u8]),
     labels: Vec<u8>,
     /// How many bytes of `labels` come from the path.
-    common: usize,
+    path_labels_len: usize,
     parts: [(Writer<'a>, Vec<u8>); 2],
 }
 
-impl<'a> Cut<'a> {
+impl<'a> PointSplitter<'a> {
     pub(crate) fn new(raw: &'a [u8]) -> Self {
         Self {
             points: Box::new(points(raw)),
             current: Default::default(),
             labels: Vec::new(),
-            common: 0,
+            path_labels_len: 0,
             parts: Default::default(),
         }
     }
@@ -140,10 +146,10 @@ impl<'a> Cut<'a> {
             self.labels.clear();
             put_label(&mut self.labels, "__name__", text(metric, 1));
             origins::put_labels(resource, scope, &mut self.labels);
-            self.common = self.labels.len();
+            self.path_labels_len = self.labels.len();
         }
         self.current = (path, point);
-        self.labels.truncate(self.common);
+        self.labels.truncate(self.path_labels_len);
         for (name, value) in parts(point, attributes_field(path.data_field)).map(attribute) {
             put_label(&mut self.labels, name, value);
         }
@@ -154,7 +160,7 @@ impl<'a> Cut<'a> {
     pub(crate) fn kind_and_time(&self) -> (u8, i64) {
         let (path, point) = self.current;
         (
-            path.data_field.saturating_sub(Shape::Gauge.field()),
+            path.data_field.saturating_sub(DataType::Gauge.field()),
             (number(point, 3) / 1_000_000) as i64,
         )
     }

@@ -1,17 +1,17 @@
 //! Encodes the fields of a point other than its attributes: times, numbers and exemplars.
 
-use super::wire::{Open, Shape, put_attribute, put_fixed, put_number, tag};
+use super::wire::{DataType, OpenMessage, put_attribute, put_fixed, put_number, tag};
 use crate::encode::families::Role;
 use crate::encode::wire::{put_bytes, put_varint};
 use ringscrape_wal::scrape::Exemplar;
 
-/// A time as OTLP has it, which is from 1970 to 2554.
+/// A time in OTLP's unsigned nanoseconds, or `None` outside the years 1970 to 2554.
 pub(super) fn nanoseconds(unix_ms: i64) -> Option<u64> {
     u64::try_from(unix_ms).ok()?.checked_mul(1_000_000)
 }
 
 /// A count, unless it is negative, too large or has a fraction.
-pub(super) fn whole(value: f64) -> Option<u64> {
+pub(super) fn whole_count(value: f64) -> Option<u64> {
     Some(value as u64).filter(|count| *count as f64 == value && *count < u64::MAX)
 }
 
@@ -23,8 +23,9 @@ fn truncated(value: f64) -> Option<u64> {
 /// Appends a point's times, and the flag "no recorded value" if it is stale.
 #[inline]
 pub(super) fn put_times(
-    shape: Shape,
-    (start_ms, time_ns): (Option<i64>, u64),
+    data_type: DataType,
+    start_ms: Option<i64>,
+    time_ns: u64,
     is_stale: bool,
     out: &mut Vec<u8>,
 ) {
@@ -33,20 +34,20 @@ pub(super) fn put_times(
     }
     put_fixed(out, 3, time_ns);
     if is_stale {
-        let is_histogram = matches!(shape, Shape::Histogram | Shape::Exponential);
+        let is_histogram = matches!(data_type, DataType::Histogram | DataType::Exponential);
         put_number(out, if is_histogram { 10 } else { 8 }, 1);
     }
 }
 
 /// Returns false if the point cannot have this exemplar.
-pub(super) fn put_exemplar(shape: Shape, exemplar: &Exemplar, out: &mut Vec<u8>) -> bool {
-    let (field, time_ns) = match (shape, nanoseconds(exemplar.timestamp_ms)) {
-        (Shape::Summary, _) | (_, None) => return false,
-        (Shape::Histogram, Some(time_ns)) => (8, time_ns),
-        (Shape::Exponential, Some(time_ns)) => (11, time_ns),
+pub(super) fn put_exemplar(data_type: DataType, exemplar: &Exemplar, out: &mut Vec<u8>) -> bool {
+    let (field, time_ns) = match (data_type, nanoseconds(exemplar.timestamp_ms)) {
+        (DataType::Summary, _) | (_, None) => return false,
+        (DataType::Histogram, Some(time_ns)) => (8, time_ns),
+        (DataType::Exponential, Some(time_ns)) => (11, time_ns),
         (_, Some(time_ns)) => (5, time_ns),
     };
-    let message = Open::new(out, field, 1);
+    let message = OpenMessage::new(out, field, 1);
     put_fixed(out, 2, time_ns);
     put_fixed(out, 3, exemplar.value.to_bits());
     for (name, value) in &exemplar.labels {
@@ -73,34 +74,37 @@ pub(super) fn put_packed(out: &mut Vec<u8>, field: u8, all: impl ExactSizeIterat
 
 /// The values of the series that make one point.
 #[derive(Debug, Default)]
-pub(super) struct Lines {
+pub(super) struct PointValues {
     /// The buckets or quantiles, each as its bound and its value.
-    bounded: Vec<(f64, f64)>,
+    buckets: Vec<(f64, f64)>,
     value: Option<f64>,
     sum: Option<f64>,
     count: Option<f64>,
     created: Option<f64>,
-    pub(super) has_one_twice: bool,
+    pub(super) has_duplicate: bool,
     counts: Vec<u64>,
 }
 
-impl Lines {
+impl PointValues {
     pub(super) fn clear(&mut self) {
-        self.bounded.clear();
-        (self.value, self.sum, self.count, self.created) = (None, None, None, None);
-        self.has_one_twice = false;
+        self.buckets.clear();
+        self.value = None;
+        self.sum = None;
+        self.count = None;
+        self.created = None;
+        self.has_duplicate = false;
     }
 
     #[inline]
     pub(super) fn add(&mut self, role: Role, bound: f64, value: f64) {
         let place = match role {
-            Role::Bucket | Role::Quantile => return self.bounded.push((bound, value)),
-            Role::Value | Role::Misfit => &mut self.value,
+            Role::Bucket | Role::Quantile => return self.buckets.push((bound, value)),
+            Role::Value | Role::Unsupported => &mut self.value,
             Role::Sum => &mut self.sum,
             Role::Count => &mut self.count,
             Role::Created => &mut self.created,
         };
-        self.has_one_twice |= place.replace(value).is_some();
+        self.has_duplicate |= place.replace(value).is_some();
     }
 
     pub(super) fn start_ms(&self) -> Option<i64> {
@@ -109,31 +113,40 @@ impl Lines {
     }
 
     /// Appends the point's numbers. Returns `None`, and appends nothing, if they make no point.
-    pub(super) fn put(&mut self, shape: Shape, out: &mut Vec<u8>) -> Option<()> {
+    pub(super) fn put(&mut self, data_type: DataType, out: &mut Vec<u8>) -> Option<()> {
         let rise = |all: &[(f64, f64)]| all.is_sorted_by(|a, b| a.0 < b.0);
-        if !rise(&self.bounded) {
-            self.bounded.sort_unstable_by(|a, b| a.0.total_cmp(&b.0));
-            self.has_one_twice |= !rise(&self.bounded);
+        if !rise(&self.buckets) {
+            self.buckets.sort_unstable_by(|a, b| a.0.total_cmp(&b.0));
+            self.has_duplicate |= !rise(&self.buckets);
         }
-        match shape {
-            _ if self.has_one_twice => None,
-            Shape::Histogram => self.put_histogram(out),
-            Shape::Summary => self.put_summary(out),
+        match data_type {
+            _ if self.has_duplicate => None,
+            DataType::Histogram => self.put_histogram(out),
+            DataType::Summary => self.put_summary(out),
             _ => self.value.map(|value| put_fixed(out, 4, value.to_bits())),
         }
     }
 
     fn put_histogram(&mut self, out: &mut Vec<u8>) -> Option<()> {
-        let infinite = self.bounded.pop_if(|last| last.0 == f64::INFINITY);
-        let count = (self.count.and_then(truncated)).or_else(|| truncated(infinite?.1))?;
-        if !self.bounded.iter().all(|one| one.0.is_finite()) {
+        let infinite = self.buckets.pop_if(|last| last.0 == f64::INFINITY);
+        let count = self
+            .count
+            .and_then(truncated)
+            .or_else(|| truncated(infinite?.1))?;
+        if !self.buckets.iter().all(|bucket| bucket.0.is_finite()) {
             return None;
         }
         self.counts.clear();
         let mut below = 0;
         // An exporter that reads without a lock may contradict itself. As in the collector,
-        // `_count` decides. A bucket cannot be negative, so one that falls is empty.
-        for value in self.bounded.iter().map(|one| one.1 as u64).chain([count]) {
+        // `_count` decides. A bucket cannot be negative, so one whose cumulative count falls is
+        // empty.
+        for value in self
+            .buckets
+            .iter()
+            .map(|bucket| bucket.1 as u64)
+            .chain([count])
+        {
             let up_to = value.clamp(below, count);
             self.counts.push(up_to - below);
             below = up_to;
@@ -143,16 +156,19 @@ impl Lines {
             put_fixed(out, 5, sum.to_bits());
         }
         put_packed(out, 6, self.counts.iter().copied());
-        put_packed(out, 7, self.bounded.iter().map(|one| one.0.to_bits()));
+        put_packed(out, 7, self.buckets.iter().map(|bucket| bucket.0.to_bits()));
         Some(())
     }
 
     fn put_summary(&self, out: &mut Vec<u8>) -> Option<()> {
-        let are_quantiles = self.bounded.iter().all(|one| (0.0..=1.0).contains(&one.0));
+        let are_quantiles = self
+            .buckets
+            .iter()
+            .all(|quantile| (0.0..=1.0).contains(&quantile.0));
         put_fixed(out, 4, truncated(self.count.filter(|_| are_quantiles)?)?);
         put_fixed(out, 5, self.sum.unwrap_or(0.0).to_bits());
-        for (quantile, value) in &self.bounded {
-            let message = Open::new(out, 6, 1);
+        for (quantile, value) in &self.buckets {
+            let message = OpenMessage::new(out, 6, 1);
             put_fixed(out, 1, quantile.to_bits());
             put_fixed(out, 2, value.to_bits());
             message.close(out);

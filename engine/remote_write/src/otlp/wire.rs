@@ -1,4 +1,4 @@
-//! Writes and reads the protobuf fields that all messages of OTLP have in common.
+//! Writes and reads the protobuf fields that all OTLP messages have in common.
 
 use ringscrape_exposition::protobuf::{Fields, Value, field_len, put_bytes, put_varint};
 
@@ -7,19 +7,19 @@ pub(super) const fn tag(field: u8) -> u8 {
     field << 3 | 2
 }
 
-/// A metric's kind of data.
+/// The data type of an OTLP metric.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
-pub(super) enum Shape {
+pub(super) enum DataType {
     Gauge,
     Counter,
-    /// A sum that may fall.
+    /// A sum that is not monotonic.
     Sum,
     Histogram,
     Exponential,
     Summary,
 }
 
-impl Shape {
+impl DataType {
     /// Its field in `Metric`.
     pub(super) fn field(self) -> u8 {
         match self {
@@ -41,7 +41,7 @@ impl Shape {
     }
 }
 
-/// The field of the attributes in the points below this field of `Metric`.
+/// The field number of a point's attributes, given the `Metric` field that holds its data.
 pub(super) fn attributes_field(data_field: u8) -> u8 {
     match data_field {
         9 => 9,
@@ -80,29 +80,34 @@ pub(super) fn attribute(pair: &[u8]) -> (&str, &str) {
 
 /// A message whose length is not written yet.
 #[derive(Debug, Clone, Copy)]
-pub(super) struct Open {
+pub(super) struct OpenMessage {
     start: usize,
-    /// The bytes that are left free for the length. If it needs others, the message is moved.
-    room: usize,
+    /// The bytes reserved for the length. If the length needs another number of bytes, the message
+    /// is moved.
+    len_bytes: usize,
 }
 
-impl Open {
+impl OpenMessage {
     #[inline]
-    pub(super) fn new(out: &mut Vec<u8>, field: u8, room: usize) -> Self {
-        let start = out.len() + 1 + room;
+    pub(super) fn new(out: &mut Vec<u8>, field: u8, capacity: usize) -> Self {
+        let start = out.len() + 1 + capacity;
         out.extend_from_slice(&[tag(field), 0, 0, 0]);
         out.truncate(start);
-        Self { start, room }
+        Self {
+            start,
+            len_bytes: capacity,
+        }
     }
 
     #[inline]
     pub(super) fn close(self, out: &mut Vec<u8>) {
-        let (at, end) = (self.start - self.room, out.len());
+        let at = self.start - self.len_bytes;
+        let end = out.len();
         let (word, width) = crate::encode::wire::varint_word(end - self.start);
-        if width != self.room {
+        if width != self.len_bytes {
             out.resize(end + width, 0);
             out.copy_within(self.start..end, at + width);
-            out.truncate(end + width - self.room);
+            out.truncate(end + width - self.len_bytes);
         }
         for (to, byte) in out[at..at + width].iter_mut().zip(word.to_le_bytes()) {
             *to = byte;
@@ -113,7 +118,7 @@ impl Open {
 /// The values of a field, up to the first damage in the message.
 pub(super) fn values(message: &[u8], field: u8) -> impl Iterator<Item = Value<'_>> {
     let all = Fields::new(message).map_while(Result::ok);
-    all.filter_map(move |(own, value)| (own == u64::from(field)).then_some(value))
+    all.filter_map(move |(field_number, value)| (field_number == u64::from(field)).then_some(value))
 }
 
 pub(super) fn parts(message: &[u8], field: u8) -> impl Iterator<Item = &[u8]> {

@@ -13,7 +13,7 @@ use ringscrape_model::otlp::Otlp;
 const SERIES_MAX: usize = 100;
 /// The maximum number of label bytes logged per series.
 const SERIES_BYTES_MAX: usize = 500;
-/// The largest request of OTLP whose points are logged.
+/// The largest uncompressed OTLP request whose points are logged.
 const RAW_BYTES_MAX: usize = 64 << 20;
 
 /// Whether the request failed as a whole or in part.
@@ -28,14 +28,14 @@ pub(super) fn log(url: &str, otlp: Option<Otlp>, request: &Request, result: &Sen
         url,
         ?result,
         samples = request.samples,
-        series = otlp.map_or_else(|| series(request), |otlp| points(request, otlp)),
+        series = otlp.map_or_else(|| series(request), |otlp| points_text(request, otlp)),
         "a remote write request has failed"
     );
 }
 
-fn points(request: &Request, settings: Otlp) -> Option<String> {
+fn points_text(request: &Request, settings: Otlp) -> Option<String> {
     let raw = otlp::body::uncompress(&request.body, settings.encoding, RAW_BYTES_MAX)?;
-    let mut cut = otlp::request::Cut::new(&raw);
+    let mut cut = otlp::request::PointSplitter::new(&raw);
     let all = (0..SERIES_MAX).map_while(|_| Some(labels_text(cut.next()?, SERIES_BYTES_MAX)));
     Some(Vec::from_iter(all).join(" "))
 }
@@ -75,7 +75,8 @@ fn series(request: &Request) -> Option<String> {
 /// Returns the contents of all protobuf fields with this number. `message` must have only
 /// length-delimited fields.
 fn fields(message: &[u8], number: u64) -> Vec<&[u8]> {
-    let (mut found, mut at) = (Vec::new(), 0);
+    let mut found = Vec::new();
+    let mut at = 0;
     while let Ok(tag) = get_varint(message, &mut at)
         && let Ok(content) = get_content(message, &mut at)
     {

@@ -1,15 +1,16 @@
-//! Spreads the targets of gRPC's requests over the addresses of the receiver's name.
+//! Spreads the targets of gRPC requests over the addresses (*gateways*) that the receiver's name
+//! resolves to.
 //!
-//! Taking turns would let one gateway overtake another with the same series. So a request is
-//! divided, and each target stays with its address by rendezvous hashing, on all nodes.
+//! With round robin, one gateway could overtake another with the same series. So a request is
+//! divided by target, and rendezvous hashing keeps each target at one address, on all nodes.
 
-use super::Call;
+use super::EndpointClient;
 use crate::compress::library::Compressor;
 use crate::encode::wire::{TAG_FIELD_1, put_bytes};
 use crate::otlp::body::{compress, uncompress};
 use crate::otlp::request::resources;
-use crate::otlp::response::{Answer, partial_success};
-use crate::queue::outgoing::Outgoing;
+use crate::otlp::response::{OtlpResponse, partial_success};
+use crate::queue::outgoing::OutgoingRequest;
 use crate::queue::retry::SendResult;
 use ahash::AHashSet;
 use http::HeaderMap;
@@ -22,75 +23,96 @@ use std::time::{Duration, Instant};
 use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
 
 const LOOKUP_INTERVAL: Duration = Duration::from_secs(10);
-/// The least time for which an address that has failed is left out.
-const REST: Duration = Duration::from_secs(30);
-/// Bounds `Gateways::taken`, in which a request that is never repeated leaves its hashes.
-const TAKEN_MAX: usize = 1 << 17;
+/// The least time for which a failed address is not used.
+const FAILED_ADDRESS_PAUSE: Duration = Duration::from_secs(30);
+/// The size limit of `Gateways::delivered`, which keeps the hashes of requests that are never
+/// retried.
+const DELIVERED_MAX: usize = 1 << 17;
 
 thread_local!(static COMPRESSOR: RefCell<Compressor> = RefCell::default());
 
 #[derive(Debug, Default)]
 pub(super) struct Gateways {
-    /// Each with the time from which it is used.
+    /// Each address with the time from which it may be used.
     addresses: BTreeMap<SocketAddr, Instant>,
-    looked_up: Option<Instant>,
+    last_lookup: Option<Instant>,
     /// The hashes of the resources that were delivered in requests which have yet to succeed.
-    taken: AHashSet<u64>,
+    delivered: AHashSet<u64>,
 }
 
-impl Call {
+impl EndpointClient {
     fn gateways(&self) -> MutexGuard<'_, Gateways> {
         self.gateways.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// The addresses that share the targets now. There are none if the name has only one host.
+    /// The addresses to spread the targets over. Empty if the name resolves to only one host.
     async fn addresses(&self) -> Vec<SocketAddr> {
-        let (now, last) = (Instant::now(), self.gateways().looked_up);
+        let now = Instant::now();
+        let last = self.gateways().last_lookup;
         if last.is_none_or(|last| now >= last + LOOKUP_INTERVAL) {
-            // Other requests go on with the known addresses, but all wait for the first ones.
-            self.gateways().looked_up = last.map(|_| now);
+            // Other requests go on with the known addresses, except during the first lookup.
+            self.gateways().last_lookup = last.map(|_| now);
             let found = tokio::time::timeout(self.timeout, self.client.addresses(&self.url)).await;
             let mut own = self.gateways();
-            own.looked_up = Some(now);
+            own.last_lookup = Some(now);
             if let Ok(Some(found)) = found {
-                if own.addresses.keys().any(|one| !found.contains(one)) {
+                if own.addresses.keys().any(|address| !found.contains(address)) {
                     self.client.forget_connections();
                 }
-                let known = |one| (one, own.addresses.get(&one).copied().unwrap_or(now));
+                let known =
+                    |address| (address, own.addresses.get(&address).copied().unwrap_or(now));
                 own.addresses = found.into_iter().map(known).collect();
             }
         }
-        let (all, now) = (&mut self.gateways().addresses, Instant::now());
+        let all = &mut self.gateways().addresses;
+        let now = Instant::now();
         if all.values().all(|from| *from > now) {
             all.values_mut().for_each(|from| *from = now);
         }
         // A host may have an address of each family, so only one family is used.
-        let of_ipv4 = all.keys().filter(|one| one.is_ipv4()).count();
+        let of_ipv4 = all.keys().filter(|address| address.is_ipv4()).count();
         let are_several = of_ipv4.max(all.len() - of_ipv4) > 1;
-        let ready = all.keys().filter(|one| are_several && all[one] <= now);
+        let ready = all
+            .keys()
+            .filter(|address| are_several && all[address] <= now);
         let has_ipv4 = ready.clone().any(SocketAddr::is_ipv4);
-        Vec::from_iter(ready.copied().filter(|one| one.is_ipv4() == has_ipv4))
+        Vec::from_iter(
+            ready
+                .copied()
+                .filter(|address| address.is_ipv4() == has_ipv4),
+        )
     }
 
-    /// Posts to each address its part of a request, unless an earlier attempt has delivered that.
-    pub(super) async fn spread(
+    /// Posts each address its part of a request, unless an earlier attempt has delivered that part.
+    pub(super) async fn post_to_gateways(
         &self,
-        outgoing: &Outgoing,
+        outgoing: &OutgoingRequest,
         headers: HeaderMap,
         encoding: Encoding,
     ) -> SendResult {
-        let (whole, addresses) = (&outgoing.request, self.addresses().await);
-        let raw = (addresses.first()).and_then(|_| uncompress(&whole.body, encoding, 1 << 30));
+        let whole = &outgoing.request;
+        let addresses = self.addresses().await;
+        let raw = addresses
+            .first()
+            .and_then(|_| uncompress(&whole.body, encoding, 1 << 30));
         let Some(raw) = raw.filter(|raw| !raw.is_empty()) else {
-            return self.exchange(whole, headers, None).await;
+            return self.send_once(whole, headers, None).await;
         };
-        let names = Vec::from_iter(addresses.iter().map(|one| (*one, one.to_string())));
+        let names = Vec::from_iter(
+            addresses
+                .iter()
+                .map(|address| (*address, address.to_string())),
+        );
         let tenant = xxh3_64(outgoing.tenant.as_deref().unwrap_or_default().as_bytes());
-        let (mut parts, mut all) = (BTreeMap::<_, (Vec<u8>, Vec<u64>)>::new(), Vec::new());
+        let mut parts = BTreeMap::<_, (Vec<u8>, Vec<u64>)>::new();
+        let mut all = Vec::new();
         for (target, resource) in resources(&raw) {
             let hash = xxh3_64_with_seed(resource, tenant);
-            let best = (names.iter()).max_by_key(|one| xxh3_64_with_seed(one.1.as_bytes(), target));
-            if let Some((address, _)) = best.filter(|_| !self.gateways().taken.contains(&hash)) {
+            let best = names
+                .iter()
+                .max_by_key(|name| xxh3_64_with_seed(name.1.as_bytes(), target));
+            if let Some((address, _)) = best.filter(|_| !self.gateways().delivered.contains(&hash))
+            {
                 let (part, hashes) = parts.entry(*address).or_default();
                 put_bytes(part, TAG_FIELD_1, resource);
                 hashes.push(hash);
@@ -98,53 +120,79 @@ impl Call {
             all.push(hash);
         }
         let calls = parts.into_iter().map(|(address, (part, hashes))| {
-            let (mut request, headers, began) = (whole.clone(), headers.clone(), Instant::now());
+            let mut request = whole.clone();
+            let headers = headers.clone();
+            let began = Instant::now();
             if part.len() < raw.len() {
-                request.body = COMPRESSOR.with_borrow_mut(|own| compress(&part, encoding, own));
+                request.body =
+                    COMPRESSOR.with_borrow_mut(|compressor| compress(&part, encoding, compressor));
             }
             async move {
-                let result = self.exchange(&request, headers, Some(address)).await;
+                let result = self.send_once(&request, headers, Some(address)).await;
                 let mut own = self.gateways();
                 match result.status() {
-                    // A partial success is repeated, because its count would otherwise be lost.
-                    Some(200) if !super::failed::is_failure(&result) => own.taken.extend(hashes),
+                    // A partial success is not marked as delivered, or a retry would lose its count
+                    // of rejected points.
+                    Some(200) if !super::failed::is_failure(&result) => {
+                        own.delivered.extend(hashes)
+                    }
                     Some(200..=299 | 400 | 413 | 429) => {}
-                    Some(_) if request.attempt < 2 || outgoing.fails_alone => {}
-                    // One that hangs must not hold the others up for much of the time.
-                    _ => _ = (own.addresses).insert(address, began + REST + 10 * began.elapsed()),
+                    Some(_) if request.attempt < 2 || outgoing.is_isolated_failure => {}
+                    // Leave a slow address out for longer, so that it does not keep delaying the
+                    // others.
+                    _ => {
+                        _ = own
+                            .addresses
+                            .insert(address, began + FAILED_ADDRESS_PAUSE + 10 * began.elapsed())
+                    }
                 }
                 result
             }
         });
-        let result = combined(futures_util::future::join_all(calls).await);
-        let taken = &mut self.gateways().taken;
-        if taken.len() > TAKEN_MAX {
-            taken.clear();
+        let result = combine_results(futures_util::future::join_all(calls).await);
+        let delivered = &mut self.gateways().delivered;
+        if delivered.len() > DELIVERED_MAX {
+            delivered.clear();
         } else if result.status() == Some(200) {
-            all.iter().for_each(|hash| _ = taken.remove(hash));
+            all.iter().for_each(|hash| _ = delivered.remove(hash));
         }
         result
     }
 }
 
-/// The result of a request, from those of its parts. One that asks for a retry goes first, so that
-/// a refusal of one part cannot drop another that has not arrived.
-fn combined(results: Vec<SendResult>) -> SendResult {
-    let mut answer = Answer::default();
-    for (rejected, message) in results.iter().filter_map(|one| partial_success(one.text())) {
-        answer.rejected = Some(answer.rejected.unwrap_or(0).saturating_add(rejected as u64));
-        answer.message = message.to_owned();
+/// Combines the results of a request's parts. A result that calls for a retry takes precedence, so
+/// that the refusal of one part cannot drop another that has not arrived.
+fn combine_results(results: Vec<SendResult>) -> SendResult {
+    let mut response = OtlpResponse::default();
+    for (rejected, message) in results
+        .iter()
+        .filter_map(|result| partial_success(result.text()))
+    {
+        response.rejected = Some(
+            response
+                .rejected
+                .unwrap_or(0)
+                .saturating_add(rejected as u64),
+        );
+        response.message = message.to_owned();
     }
-    let has_arrived = !(results.iter()).all(|one| matches!(one, SendResult::Unreached(_)));
-    let failed = results.into_iter().filter(|one| one.status() != Some(200));
-    let worst = failed.min_by_key(|one| (matches!(one.status(), Some(..=400 | 413)), one.status()));
+    let has_arrived = !(results.iter()).all(|result| matches!(result, SendResult::Unreached(_)));
+    let failed = results
+        .into_iter()
+        .filter(|result| result.status() != Some(200));
+    let worst = failed.min_by_key(|result| {
+        (
+            matches!(result.status(), Some(..=400 | 413)),
+            result.status(),
+        )
+    });
     match worst {
         Some(SendResult::Unreached(reason)) if has_arrived => SendResult::Failed(reason),
         Some(result) => result,
         None => SendResult::Status {
             code: 200,
             retry_after_ms: None,
-            reason: answer.into_text(),
+            reason: response.into_text(),
             written: None,
         },
     }
@@ -153,27 +201,31 @@ fn combined(results: Vec<SendResult>) -> SendResult {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::otlp::request::marker;
+    use crate::otlp::request::stale_marker_request;
     use crate::post::Poster;
     use ringscrape_model::otlp::{Otlp, Transport};
     use std::sync::{Arc, Mutex};
 
-    fn call(url: String, transport: Transport) -> Arc<Call> {
+    fn call(url: String, transport: Transport) -> Arc<EndpointClient> {
         let otlp = Otlp {
             transport,
             encoding: Encoding::Gzip,
             bytes_per_send_max: 1 << 20,
             spreads_targets: true,
         };
-        let mut endpoint =
-            crate::tests::model::endpoint().with_settings(|own| own.otlp = Some(otlp));
-        (endpoint.url, endpoint.remote_timeout_ms) = (url, 60_000);
-        Poster::new(&endpoint, "1").expect("valid settings").call
+        let mut endpoint = crate::tests::model::endpoint();
+        endpoint.otlp = Some(otlp);
+        endpoint.url = url;
+        endpoint.remote_timeout_ms = 60_000;
+        Poster::for_endpoint(&endpoint, "1")
+            .expect("valid settings")
+            .call
     }
 
     /// A request with one point of each of 60 targets.
-    fn request(at_ms: i64) -> Outgoing {
-        let point = |n: u8| marker(&[("__name__", "m"), ("instance", &n.to_string())], at_ms);
+    fn request(at_ms: i64) -> OutgoingRequest {
+        let point =
+            |n: u8| stale_marker_request(&[("__name__", "m"), ("instance", &n.to_string())], at_ms);
         let raw = Vec::from_iter((0..60).flat_map(point));
         let request = crate::Request {
             id: Default::default(),
@@ -183,12 +235,13 @@ mod tests {
             samples: 60,
             is_form_known: false,
         };
-        Outgoing::unframed(request, false)
+        OutgoingRequest::unframed(request, false)
     }
 
     #[tokio::test]
     async fn each_target_keeps_its_address_and_a_dead_one_causes_no_repeats() {
-        let (seen, mut port) = (Arc::new(Mutex::new(Vec::new())), 0);
+        let seen = Arc::new(Mutex::new(Vec::new()));
+        let mut port = 0;
         let address = |host, port| SocketAddr::from(([127, 0, 84, host], port));
         for host in 1..=3 {
             let listener = tokio::net::TcpListener::bind(address(host, port))
@@ -200,15 +253,13 @@ mod tests {
                 let raw = uncompress(&body, Encoding::Gzip, 1 << 20).unwrap();
                 seen.lock()
                     .unwrap()
-                    .extend(resources(&raw).map(|one| (host, one.0)));
+                    .extend(resources(&raw).map(|resource| (host, resource.0)));
             });
             tokio::spawn(axum::serve(listener, router).into_future());
         }
-        let (call, now) = (
-            call(format!("http://localhost:{port}"), Transport::Http),
-            Instant::now(),
-        );
-        call.gateways().looked_up = Some(now + Duration::from_secs(3_600));
+        let call = call(format!("http://localhost:{port}"), Transport::Http);
+        let now = Instant::now();
+        call.gateways().last_lookup = Some(now + Duration::from_secs(3_600));
         call.gateways().addresses = (1..=4).map(|host| (address(host, 0), now)).collect();
         assert!(matches!(call.post(request(1)).await, SendResult::Failed(_)));
         for at_ms in [1, 2] {
@@ -221,7 +272,7 @@ mod tests {
             [2; 60]
         );
         assert_eq!(seen.chunk_by(|a, b| a.0 == b.0).count(), 3);
-        assert!(call.gateways().taken.is_empty());
+        assert!(call.gateways().delivered.is_empty());
     }
 
     #[test]
@@ -235,12 +286,12 @@ mod tests {
         for other in [status(503, ""), status(429, ""), SendResult::TimedOut] {
             let refusals = [200, 400, 413].map(|code| status(code, ""));
             assert_eq!(
-                combined([&refusals[..], std::slice::from_ref(&other)].concat()),
+                combine_results([&refusals[..], std::slice::from_ref(&other)].concat()),
                 other
             );
         }
         let parts = ["rejected points: 1; no", "", "rejected points: 2; no"];
-        let whole = combined(parts.map(|text| status(200, text)).into());
+        let whole = combine_results(parts.map(|text| status(200, text)).into());
         assert_eq!(whole, status(200, "rejected points: 3; no"));
     }
 
@@ -258,8 +309,10 @@ mod tests {
                 format!("http://{}", listener.local_addr().unwrap()),
                 Transport::Http,
             );
-            let answer = move |_: bytes::Bytes| async move { axum::response::Html(page) };
-            tokio::spawn(axum::serve(listener, axum::Router::new().fallback(answer)).into_future());
+            let response = move |_: bytes::Bytes| async move { axum::response::Html(page) };
+            tokio::spawn(
+                axum::serve(listener, axum::Router::new().fallback(response)).into_future(),
+            );
             assert_eq!(call.post(request(1)).await.status(), code);
         }
     }

@@ -1,7 +1,7 @@
 //! Enforces one endpoint's limit on requests in flight, and its `Retry-After`, for all shards.
 //!
 //! Any shard may use the whole limit, and requests beyond it wait in order. The thread on which a
-//! request ends hands its permit to the next one, so no thread has to be asked first.
+//! request ends hands its permit to the next request, so no coordinating thread is needed.
 
 use super::PosterReply;
 use super::pace::{Ended, Load, Pace};
@@ -11,7 +11,7 @@ use std::time::{Duration, Instant};
 use tokio::sync::{mpsc, oneshot};
 
 #[derive(Debug)]
-pub(super) struct Limit {
+pub(super) struct ConcurrencyLimit {
     began: Instant,
     state: Mutex<State>,
 }
@@ -27,12 +27,12 @@ struct State {
 /// The right to have one request in flight. Dropping it passes it on.
 #[derive(Debug)]
 pub(super) struct Permit {
-    limit: Arc<Limit>,
+    limit: Arc<ConcurrencyLimit>,
     outcome: Ended,
 }
 
 impl State {
-    fn tell_shards(&self) {
+    fn notify_shards(&self) {
         let bound = self.pace.bound();
         for shard in &self.shards {
             // Ignore the error: a shard that has stopped need not know.
@@ -44,7 +44,7 @@ impl State {
     }
 }
 
-impl Limit {
+impl ConcurrencyLimit {
     /// Creates the limit, and tells `shards` of it whenever it changes.
     pub(super) fn new(pace: Pace, shards: Vec<mpsc::UnboundedSender<PosterReply>>) -> Arc<Self> {
         let state = State {
@@ -53,23 +53,23 @@ impl Limit {
             in_flight: 0,
             waiting: VecDeque::new(),
         };
-        state.tell_shards();
+        state.notify_shards();
         Arc::new(Self {
             began: Instant::now(),
             state: Mutex::new(state),
         })
     }
 
-    /// Waits for a request's turn. It may be sent after `end_of_pause`.
+    /// Waits for a permit. The request may be sent after `wait_for_pause_end`.
     pub(super) async fn permit(self: &Arc<Self>) -> Permit {
         let (waiter, granted) = oneshot::channel();
         self.state().waiting.push_back(waiter);
         self.grant();
-        (granted.await).expect("BUG: a waiting request was forgotten")
+        granted.await.expect("BUG: a waiting request was forgotten")
     }
 
-    /// Waits until the time of `permit` has come, and no `Retry-After` is in force.
-    pub(super) async fn end_of_pause(&self, permit: Option<&Permit>) {
+    /// Waits until the start time of `permit` has come, and no `Retry-After` is in force.
+    pub(super) async fn wait_for_pause_end(&self, permit: Option<&Permit>) {
         let start_us = permit.map_or(0, |permit| permit.outcome.started_us);
         loop {
             let paused_until_us = self.state().pace.paused_until_us().max(start_us);
@@ -83,7 +83,8 @@ impl Limit {
     /// Gives permits to the first waiting requests, as far as the limit allows.
     fn grant(self: &Arc<Self>) {
         while let Some((waiter, permit)) = self.next_grant() {
-            // The lock is not held here, because the permit of a cancelled request is dropped.
+            // The lock must not be held here: if the request was cancelled, dropping its permit
+            // takes the lock.
             let _ = waiter.send(permit);
         }
     }
@@ -136,7 +137,7 @@ impl Drop for Permit {
             let bound = state.pace.bound();
             state.pace.ended(self.outcome);
             if state.pace.bound() != bound {
-                state.tell_shards();
+                state.notify_shards();
             }
         }
         self.limit.grant();
@@ -150,7 +151,10 @@ mod tests {
     use std::task::{Context, Poll, Waker};
 
     fn poll<F: Future>(future: &mut Pin<Box<F>>) -> Option<F::Output> {
-        match (future.as_mut()).poll(&mut Context::from_waker(Waker::noop())) {
+        match future
+            .as_mut()
+            .poll(&mut Context::from_waker(Waker::noop()))
+        {
             Poll::Ready(output) => Some(output),
             Poll::Pending => None,
         }
@@ -158,7 +162,7 @@ mod tests {
 
     #[test]
     fn permits_pass_in_order_and_cancelled_requests_lose_none() {
-        let limit = Limit::new(Pace::new(1, 1), Vec::new());
+        let limit = ConcurrencyLimit::new(Pace::new(1, 1), Vec::new());
         let [mut a, mut b, mut c, mut d, mut e] = [(); 5].map(|()| Box::pin(limit.permit()));
         let first = poll(&mut a).expect("nothing is in flight");
         for waiting in [&mut b, &mut c, &mut d, &mut e] {

@@ -5,7 +5,7 @@
 //! no bound, because each request has only one response.
 //!
 //! The shards share the credentials, and the `limit` on requests in flight, which `pace` adapts. A
-//! `Retry-After` pauses the requests of all shards, unless others have passed lately.
+//! `Retry-After` pauses the requests of all shards, unless others have succeeded lately.
 //!
 //! The headers follow remote write 1.0, <https://prometheus.io/docs/specs/prw/remote_write_spec/>,
 //! and 2.0, <https://prometheus.io/docs/specs/prw/remote_write_spec_2_0/>. With zstd, 1.0 uses the
@@ -24,7 +24,7 @@ pub(crate) mod shared;
 use crate::compress::request::{Compression, Form, Message};
 use crate::queue::Request;
 use crate::queue::RequestId;
-use crate::queue::outgoing::Outgoing;
+use crate::queue::outgoing::OutgoingRequest;
 use crate::queue::retry::{SendResult, Written, retry_after_ms};
 use http::header::{
     CONTENT_ENCODING, CONTENT_TYPE, HeaderMap, HeaderName, HeaderValue, USER_AGENT,
@@ -34,7 +34,7 @@ use renewal::Renewal;
 use ringscrape_client::{Client, explain, reach};
 use ringscrape_model::otlp::{Otlp, Transport};
 use ringscrape_model::routing::Tenants;
-use ringscrape_model::settings::Endpoint;
+use ringscrape_model::settings::EndpointConfig;
 use std::net::SocketAddr;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant, SystemTime};
@@ -45,7 +45,7 @@ use url::Url;
 pub use crate::compat::posting::ShardRequest;
 
 /// The most bytes of a response body that are read.
-const ANSWER_BYTES_MAX: usize = 8 << 10;
+const RESPONSE_BYTES_MAX: usize = 8 << 10;
 /// `Content-Type` of a 2.0 message.
 const CONTENT_TYPE_V2: &str = "application/x-protobuf;proto=io.prometheus.write.v2.Request";
 
@@ -98,7 +98,7 @@ pub enum PostError {
 /// Sends the requests of all shards to one endpoint.
 #[derive(Debug)]
 pub struct Poster {
-    call: Arc<Call>,
+    call: Arc<EndpointClient>,
     pace: Pace,
     reporter: Option<FormReporter>,
     route: Option<Arc<dyn route::Route>>,
@@ -115,17 +115,18 @@ struct FormReporter {
 
 /// The HTTP client and settings shared by all requests to one endpoint.
 #[derive(Debug)]
-struct Call {
+struct EndpointClient {
     client: Client,
     url: Url,
     otlp: Option<Otlp>,
     headers: HeaderMap,
     timeout: Duration,
     /// The URL to show in logs, set only with `failed_request_logging`.
-    logged_as: Option<String>,
+    log_url: Option<String>,
     /// Set with `tenant`.
     tenant_header: Option<HeaderName>,
     began: Instant,
+    /// Decides when failures call for new connections or a new token.
     renewal: Mutex<Renewal>,
     gateways: Mutex<gateways::Gateways>,
 }
@@ -136,7 +137,8 @@ impl Poster {
     /// # Errors
     /// A URL that is not http or https, or a header that HTTP does not allow. Neither error text
     /// holds credentials.
-    pub fn new(endpoint: &Endpoint, version: &str) -> Result<Self, PostError> {
+    #[doc(hidden)]
+    pub fn for_endpoint(endpoint: &EndpointConfig, version: &str) -> Result<Self, PostError> {
         let bad_url = |reason: &str| PostError::Url {
             identity: endpoint.identity.clone(),
             reason: reason.to_owned(),
@@ -167,7 +169,7 @@ impl Poster {
         if let Ok(agent) = HeaderValue::from_str(&format!("ringscrape/{version}")) {
             headers.insert(USER_AGENT, agent);
         }
-        let tenants = endpoint.routing().tenants.as_ref();
+        let tenants = endpoint.routing.tenants.as_ref();
         let tenant_header = tenants.map(|Tenants { header, .. }| {
             HeaderName::from_bytes(header.as_bytes()).map_err(|_| PostError::Header {
                 identity: endpoint.identity.clone(),
@@ -180,27 +182,27 @@ impl Poster {
             None => queue.requests_in_flight_min,
         };
         let mut client = Client::new(endpoint.http_client.clone(), endpoint.networks.clone());
-        if let Some(settings) = endpoint.otlp() {
-            otlp::complete(&mut url, settings);
+        if let Some(settings) = endpoint.otlp {
+            otlp::complete_url(&mut url, settings);
             if settings.transport == Transport::Grpc {
                 client = client.with_only_http2();
-                // The header has room for eight digits.
+                // The header allows at most eight digits.
                 let timeout = format!("{}m", endpoint.remote_timeout_ms.clamp(1, 99_999_999));
                 headers.insert("grpc-timeout", timeout.parse().expect("BUG: not ASCII"));
             }
         }
         Ok(Self {
-            call: Arc::new(Call {
+            call: Arc::new(EndpointClient {
                 client,
                 began: Instant::now(),
                 renewal: Mutex::default(),
                 gateways: Mutex::default(),
                 url,
-                otlp: endpoint.otlp(),
+                otlp: endpoint.otlp,
                 headers,
                 tenant_header: tenant_header.transpose()?,
                 timeout: Duration::from_millis(endpoint.remote_timeout_ms.max(1)),
-                logged_as: endpoint
+                log_url: endpoint
                     .failed_request_logging
                     .then(|| endpoint.display_url()),
             }),
@@ -223,8 +225,8 @@ impl Poster {
     }
 }
 
-impl Call {
-    async fn post(&self, outgoing: Outgoing) -> SendResult {
+impl EndpointClient {
+    async fn post(&self, outgoing: OutgoingRequest) -> SendResult {
         let request = &outgoing.request;
         let mut headers = self.headers.clone();
         // Only the empty request that tests the connection has no tenant.
@@ -236,12 +238,12 @@ impl Call {
         }
         let started_ms = self.began.elapsed().as_millis() as u64;
         let result = match self.otlp.filter(|otlp| otlp.spreads_targets) {
-            Some(otlp) => Box::pin(self.spread(&outgoing, headers, otlp.encoding)).await,
-            None => self.exchange(request, headers, None).await,
+            Some(otlp) => Box::pin(self.post_to_gateways(&outgoing, headers, otlp.encoding)).await,
+            None => self.send_once(request, headers, None).await,
         };
         if failed::is_failure(&result) {
             self.renew(request.attempt, &result, started_ms);
-            if let Some(url) = &self.logged_as {
+            if let Some(url) = &self.log_url {
                 failed::log(url, self.otlp, request, &result);
             }
         }
@@ -251,15 +253,15 @@ impl Call {
     fn renew(&self, attempt: u32, result: &SendResult, started_ms: u64) {
         let now_ms = self.began.elapsed().as_millis() as u64;
         let mut renewal = self.renewal.lock().unwrap_or_else(PoisonError::into_inner);
-        if renewal.takes_new_connections(attempt, result, started_ms..now_ms) {
+        if renewal.should_reconnect(attempt, result, started_ms..now_ms) {
             self.client.forget_connections();
         }
-        if renewal.takes_new_token(attempt, result, now_ms) {
+        if renewal.should_renew_token(attempt, result, now_ms) {
             self.client.renew_token();
         }
     }
 
-    async fn exchange(
+    async fn send_once(
         &self,
         to_send: &Request,
         mut headers: HeaderMap,
@@ -269,7 +271,7 @@ impl Call {
         let body = match self.otlp {
             Some(settings) => otlp::frame(&to_send.body, settings, &mut headers),
             None => {
-                name_form(form, &mut headers);
+                set_form_headers(form, &mut headers);
                 to_send.body.clone()
             }
         };
@@ -300,36 +302,37 @@ impl Call {
         // not define them.
         let mut written = match form.message {
             Message::V1 => None,
-            Message::V2 => written(&response.headers),
+            Message::V2 => parse_written_headers(&response.headers),
         };
         // Reading a short body to its end keeps the connection usable. The status counts even if
         // the body never arrives.
-        let mut answer = Vec::new();
+        let mut reply = Vec::new();
         let bytes_max = self
             .otlp
-            .map_or(ANSWER_BYTES_MAX, |_| otlp::ANSWER_BYTES_MAX);
-        let read = timeout_at(deadline, response.read(&mut answer, bytes_max)).await;
+            .map_or(RESPONSE_BYTES_MAX, |_| otlp::RESPONSE_BYTES_MAX);
+        let read = timeout_at(deadline, response.read(&mut reply, bytes_max)).await;
         let of_otlp = self
             .otlp
-            .map(|settings| otlp::answer(&response, &answer, settings));
-        let answer = String::from_utf8_lossy(&answer);
+            .map(|settings| otlp::parse_response(&response, &reply, settings));
+        let reply = String::from_utf8_lossy(&reply);
         // A 400 that complains about TLS, as when plain HTTP is sent to an HTTPS port, is not
         // caused by the samples, so they must not be dropped.
-        if let Some(advice) = explain::tls_complaint(code, &answer) {
+        if let Some(advice) = explain::tls_complaint(code, &reply) {
             return SendResult::Unreached(advice.to_owned());
         }
-        if code / 100 == 2 && is_html(response.header("content-type"), &answer) {
+        if code / 100 == 2 && is_html(response.header("content-type"), &reply) {
             let advice = "the response is a page of HTML: check `url` and the credentials";
             return SendResult::Failed(advice.to_owned());
         }
         let text = match (of_otlp, read) {
-            (None, _) => self.client.redacted(&response, answer.trim()),
+            (None, _) => self.client.redacted(&response, reply.trim()),
             (Some(Some(mut own)), _) => {
-                (code, written) = (own.code, None);
+                code = own.code;
+                written = None;
                 retry_after_ms = own.retry_after_ms.or(retry_after_ms);
                 own.message = self.client.redacted(&response, &own.message);
                 own.message
-                    .truncate(own.message.floor_char_boundary(ANSWER_BYTES_MAX));
+                    .truncate(own.message.floor_char_boundary(RESPONSE_BYTES_MAX));
                 own.into_text()
             }
             (Some(None), Err(_)) => return SendResult::TimedOut,
@@ -360,8 +363,8 @@ fn is_html(content_type: Option<&str>, body: &str) -> bool {
     text.starts_with('<') && (is_declared || text.contains("<html"))
 }
 
-/// Sets the headers that tell the version and compression of remote write.
-fn name_form(form: Form, headers: &mut HeaderMap) {
+/// Sets the headers that declare the version and compression of remote write.
+fn set_form_headers(form: Form, headers: &mut HeaderMap) {
     let (version_name, version) = match (form.message, form.compression) {
         (Message::V2, _) => ("x-prometheus-remote-write-version", "2.0.0"),
         (Message::V1, Compression::Snappy) => ("x-prometheus-remote-write-version", "0.1.0"),
@@ -377,7 +380,7 @@ fn name_form(form: Form, headers: &mut HeaderMap) {
 }
 
 /// Parses the `X-Prometheus-Remote-Write-*-Written` headers. Returns `None` if all are absent.
-fn written(headers: &HeaderMap) -> Option<Written> {
+fn parse_written_headers(headers: &HeaderMap) -> Option<Written> {
     let number = |name| {
         let text = headers.get(name)?.to_str().ok()?;
         text.trim().parse::<u64>().ok()

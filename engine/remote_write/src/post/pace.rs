@@ -1,14 +1,15 @@
 //! Congestion control: adapts the limit on requests in flight to the receiver's responses.
 //!
 //! The limit (`bound`) is adjusted once per round, and a round is `bound` responses. While requests
-//! wait for it, it grows: up to twofold if responses are as fast as usual. It is halved if nearly
-//! all responses of a round are slow, as they are behind a standing queue and not by chance. If
-//! that does not make them faster, the receiver has become slower by itself, and the step is
+//! are waiting, the limit grows: up to twofold if responses are as fast as usual. It is halved if
+//! nearly all responses of a round are slow, as they are behind a standing queue and not by chance.
+//! If that does not make them faster, the receiver has become slower by itself, and the step is
 //! undone.
 //!
-//! Several failures in a row also halve it. A single 429 lowers it a little, and a concurrency that
-//! gets a 429 again and again is tried ever more seldom, with one request at a time. Where a 429
-//! costs a `Retry-After`, requests are also spaced, so that they do not use up a burst together.
+//! Several failures in a row also halve the limit. A single 429 lowers it a little, and a
+//! concurrency that keeps getting a 429 is tried less and less often, with one probe at a time. If
+//! a 429 comes with a `Retry-After`, requests are also spaced out, so that they do not use up a
+//! burst together.
 //!
 //! Sources: Nichols and Jacobson, "Controlling Queue Delay"; RFC 6817, LEDBAT.
 
@@ -19,11 +20,11 @@ pub(crate) const DELAY_US: u64 = 100_000;
 const CEILING_US_MIN: u64 = 500_000;
 pub(crate) const CEILING_US: u64 = 30_000_000;
 /// The longest time between the starts of two requests that wait.
-const GAP_US_MAX: u64 = 500_000;
+const START_GAP_US_MAX: u64 = 500_000;
 /// This many failures in a row are an outage or an overload, and no longer chance.
-const FAILURES: u32 = 3;
+const OUTAGE_FAILURES: u32 = 3;
 /// The number of request size buckets, one per power of two.
-const SIZES: usize = 32;
+const SIZE_BUCKETS: usize = 32;
 
 /// The receiver's load, as indicated by a response.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -49,7 +50,7 @@ pub struct Ended {
     pub bytes: u64,
     /// The load that the response indicates.
     pub load: Load,
-    /// The response's `Retry-After` delay. It holds for all requests if none has passed lately.
+    /// The response's `Retry-After` delay. It applies to all requests if none has succeeded lately.
     pub retry_after_us: Option<u64>,
 }
 
@@ -65,23 +66,24 @@ pub struct Pace {
     /// The failures since the last success.
     failures: u32,
     success_us: Option<u64>,
-    /// If the last round was slow: the limit before it was halved, and the round's mean share.
-    halved: Option<(u32, f64)>,
+    /// If the last round was slow: the limit before it was halved, and that round's mean of
+    /// `latency / threshold`.
+    before_halving: Option<(u32, f64)>,
     ceiling: Option<Ceiling>,
     /// The start time of the request in flight, if any, that tests whether the receiver again
     /// accepts the concurrency that caused a 429.
     probe_us: Option<u64>,
     paused_until_us: u64,
-    /// The least time between two starts, and the latest start.
+    /// The least time between the starts of two requests, and the time of the latest start.
     gap_us: u64,
     started_us: u64,
     /// The latest start while no other request was in flight.
-    first_us: Option<u64>,
+    solo_start_us: Option<u64>,
     /// The successes since the latest 429 with `Retry-After`.
     successes: u64,
     /// The mean latency without a queue, indexed by log2 of the request size; 0 if not yet
     /// measured.
-    usual_us: [u64; SIZES],
+    usual_us: [u64; SIZE_BUCKETS],
     round: Round,
 }
 
@@ -99,10 +101,10 @@ struct Ceiling {
 struct Round {
     /// The sum of `latency / threshold` over the accepted requests, where the threshold is the
     /// highest latency that does not count as slow.
-    shares: f64,
-    taken: u32,
+    latency_ratio_sum: f64,
+    accepted: u32,
     /// Whether the number of requests in flight reached its limit.
-    reached: bool,
+    has_reached_limit: bool,
     /// How many of the accepted requests were slow.
     slow: u32,
     slowest_us: u64,
@@ -121,15 +123,15 @@ impl Pace {
             lowered_at_us: 0,
             failures: 0,
             success_us: None,
-            halved: None,
+            before_halving: None,
             ceiling: None,
             probe_us: None,
             paused_until_us: 0,
             gap_us: 0,
             started_us: 0,
-            first_us: None,
+            solo_start_us: None,
             successes: 0,
-            usual_us: [0; SIZES],
+            usual_us: [0; SIZE_BUCKETS],
             round: Round::default(),
         }
     }
@@ -156,33 +158,33 @@ impl Pace {
     }
 
     /// Whether another request may be sent.
-    pub fn may_start(&self, now_us: u64, on_their_way: usize) -> bool {
-        let is_tried = on_their_way > 0 && self.probe_us.is_some();
+    pub fn may_start(&self, now_us: u64, in_flight: usize) -> bool {
+        let is_tried = in_flight > 0 && self.probe_us.is_some();
         now_us >= self.paused_until_us
-            && on_their_way < self.bound as usize
-            && !(is_tried && self.is_at_ceiling(on_their_way + 1))
+            && in_flight < self.bound as usize
+            && !(is_tried && self.is_at_ceiling(in_flight + 1))
     }
 
-    /// Records the start of a request. `on_their_way` counts the requests in flight, including it.
-    pub fn started(&mut self, now_us: u64, on_their_way: usize) {
+    /// Records the start of a request. `in_flight` counts the requests in flight, including it.
+    pub fn started(&mut self, now_us: u64, in_flight: usize) {
         self.started_us = now_us;
-        if on_their_way == 1 {
-            self.first_us = Some(now_us);
+        if in_flight == 1 {
+            self.solo_start_us = Some(now_us);
         }
-        self.round.reached |= on_their_way >= self.bound as usize;
-        if self.is_at_ceiling(on_their_way) {
+        self.round.has_reached_limit |= in_flight >= self.bound as usize;
+        if self.is_at_ceiling(in_flight) {
             self.probe_us = Some(now_us);
         }
     }
 
-    fn is_at_ceiling(&self, on_their_way: usize) -> bool {
-        let is_reached = |ceiling: Ceiling| on_their_way >= ceiling.requests as usize;
+    fn is_at_ceiling(&self, in_flight: usize) -> bool {
+        let is_reached = |ceiling: Ceiling| in_flight >= ceiling.requests as usize;
         self.ceiling.is_some_and(is_reached)
     }
 
     /// Records a completed request and adjusts the limit.
     pub fn ended(&mut self, ended: Ended) {
-        // While other requests pass, a pause concerns only this one, as in Prometheus.
+        // While other requests succeed, a pause concerns only this one, as in Prometheus.
         if let Some(delay_us) = ended.retry_after_us
             && self
                 .success_us
@@ -194,9 +196,10 @@ impl Pace {
         if let (Load::Limited, Some(delay_us), 1..) =
             (ended.load, ended.retry_after_us, self.successes)
         {
-            // The gaps take less time than the pause that they are to prevent.
+            // Choose the gaps so that together they take less time than the pause that they are to
+            // prevent.
             let gap_us = delay_us / 2 / std::mem::take(&mut self.successes);
-            self.gap_us = self.gap_us.max(gap_us).min(GAP_US_MAX);
+            self.gap_us = self.gap_us.max(gap_us).min(START_GAP_US_MAX);
         }
         let is_probe = self.probe_us == Some(ended.started_us);
         self.probe_us = self.probe_us.filter(|_| !is_probe);
@@ -204,25 +207,27 @@ impl Pace {
         match ended.load {
             Load::Unknown => {}
             Load::Fine => {
-                (self.failures, self.success_us) = (0, Some(ended.ended_us));
-                (self.successes, self.gap_us) = (self.successes + 1, self.gap_us * 31 / 32);
+                self.failures = 0;
+                self.success_us = Some(ended.ended_us);
+                self.successes += 1;
+                self.gap_us = self.gap_us * 31 / 32;
                 self.ceiling.take_if(|_| is_probe && is_current);
                 if is_current {
-                    self.taken(ended);
+                    self.note_accepted(ended);
                 }
             }
             Load::Limited | Load::Failing => {
                 if is_current {
                     self.failures = self.failures.saturating_add(1);
-                    self.failed(ended);
+                    self.note_failure(ended);
                 }
             }
         }
     }
 
-    fn taken(&mut self, ended: Ended) {
+    fn note_accepted(&mut self, ended: Ended) {
         let took_us = ended.ended_us.saturating_sub(ended.started_us).max(1);
-        let size = (ended.bytes.max(1).ilog2() as usize).min(SIZES - 1);
+        let size = (ended.bytes.max(1).ilog2() as usize).min(SIZE_BUCKETS - 1);
         if self.usual_us[size] == 0 {
             // This request may have waited in a queue, so the other sizes set an upper limit.
             let known = self.usual_us.iter().enumerate().filter(|(_, us)| **us > 0);
@@ -231,7 +236,7 @@ impl Pace {
             self.usual_us[size] = scaled.fold(took_us, u64::min);
         }
         let usual_us = &mut self.usual_us[size];
-        let had_no_queue = self.bound == self.min || self.first_us == Some(ended.started_us);
+        let had_no_queue = self.bound == self.min || self.solo_start_us == Some(ended.started_us);
         if had_no_queue || took_us < *usual_us / 16 {
             *usual_us = *usual_us - *usual_us / 4 + took_us / 4;
         }
@@ -242,32 +247,34 @@ impl Pace {
             .map(|us| us.saturating_mul(2))
             .fold(fine_us, u64::max);
         let round = &mut self.round;
-        round.shares += took_us as f64 / fine_us as f64;
-        round.taken += 1;
+        round.latency_ratio_sum += took_us as f64 / fine_us as f64;
+        round.accepted += 1;
         round.slow += u32::from(took_us > fine_us);
         round.slowest_us = round.slowest_us.max(took_us);
         // One or two slow responses may be chance, unless they come close to the timeout.
         let is_open = self.bound > self.min
-            && round.slow == round.taken
-            && round.taken < 4
+            && round.slow == round.accepted
+            && round.accepted < 4
             && took_us < self.timeout_us / 3;
-        if round.taken >= self.bound && !is_open {
-            self.judge(ended.ended_us);
+        if round.accepted >= self.bound && !is_open {
+            self.adjust_limit(ended.ended_us);
         }
     }
 
-    fn failed(&mut self, ended: Ended) {
+    fn note_failure(&mut self, ended: Ended) {
         let took_us = ended.ended_us.saturating_sub(ended.started_us);
-        if self.failures >= FAILURES || took_us >= self.timeout_us {
+        if self.failures >= OUTAGE_FAILURES || took_us >= self.timeout_us {
             if self.bound / 2 <= self.min {
-                (self.ceiling, self.usual_us) = (None, [0; SIZES]);
+                self.ceiling = None;
+                self.usual_us = [0; SIZE_BUCKETS];
             }
             self.lower(self.bound / 2, ended.ended_us);
         } else if ended.load == Load::Limited && self.bound > self.min {
-            // With a far receiver the tries are rare anyway, and each request in flight counts.
+            // With a distant receiver, probes are rare anyway and each request in flight matters,
+            // so the avoidance time does not grow.
             let again = self
                 .ceiling
-                .filter(|it| it.requests == self.bound && took_us < DELAY_US);
+                .filter(|ceiling| ceiling.requests == self.bound && took_us < DELAY_US);
             let avoided_us = again.map_or(CEILING_US_MIN, |ceiling| 4 * ceiling.avoided_us);
             self.ceiling = Some(Ceiling {
                 requests: self.bound,
@@ -279,24 +286,27 @@ impl Pace {
     }
 
     fn lower(&mut self, bound: u32, now_us: u64) {
-        (self.bound, self.lowered_at_us) = (bound.max(self.min), now_us);
-        (self.round, self.halved) = (Round::default(), None);
+        self.bound = bound.max(self.min);
+        self.lowered_at_us = now_us;
+        self.round = Round::default();
+        self.before_halving = None;
     }
 
-    fn judge(&mut self, now_us: u64) {
+    fn adjust_limit(&mut self, now_us: u64) {
         let round = std::mem::take(&mut self.round);
-        let share = round.shares / f64::from(round.taken);
-        if let Some((bound, share_before)) = self.halved.take()
+        let share = round.latency_ratio_sum / f64::from(round.accepted);
+        if let Some((bound, share_before)) = self.before_halving.take()
             && share > 0.8 * share_before
         {
-            (self.bound, self.usual_us) = (bound, [0; SIZES]);
-        } else if 4 * round.slow > 3 * round.taken && self.bound > self.min {
+            self.bound = bound;
+            self.usual_us = [0; SIZE_BUCKETS];
+        } else if 4 * round.slow > 3 * round.accepted && self.bound > self.min {
             let bound = self.bound;
             self.lower(bound / 2, now_us);
-            self.halved = Some((bound, share));
-        } else if round.reached {
-            let room = (self.timeout_us / 3) as f64 / round.slowest_us as f64;
-            let grown = f64::from(self.bound) * share.recip().clamp(1.25, 2.0).min(room);
+            self.before_halving = Some((bound, share));
+        } else if round.has_reached_limit {
+            let capacity = (self.timeout_us / 3) as f64 / round.slowest_us as f64;
+            let grown = f64::from(self.bound) * share.recip().clamp(1.25, 2.0).min(capacity);
             let next = self.bound.saturating_add(1);
             self.bound = self.max.min(match self.ceiling {
                 None => next.max(grown.round() as u32),

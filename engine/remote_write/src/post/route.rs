@@ -1,7 +1,7 @@
 //! Lets the engine choose how each request reaches the receiver, such as through another node.
 
-use super::{Call, Poster};
-use crate::queue::outgoing::Outgoing;
+use super::{EndpointClient, Poster};
+use crate::queue::outgoing::OutgoingRequest;
 use crate::queue::retry::SendResult;
 use std::pin::Pin;
 use std::sync::Arc;
@@ -12,12 +12,12 @@ pub type Posting = Pin<Box<dyn Future<Output = SendResult> + Send>>;
 /// A way of delivering requests to the receiver: directly, or through another node.
 pub trait Route: std::fmt::Debug + Send + Sync {
     /// Posts one request, without retries.
-    fn post(self: Arc<Self>, request: Outgoing) -> Posting;
+    fn post(self: Arc<Self>, request: OutgoingRequest) -> Posting;
 }
 
-impl Route for Call {
-    fn post(self: Arc<Self>, request: Outgoing) -> Posting {
-        Box::pin(async move { Call::post(&self, request).await })
+impl Route for EndpointClient {
+    fn post(self: Arc<Self>, request: OutgoingRequest) -> Posting {
+        Box::pin(async move { EndpointClient::post(&self, request).await })
     }
 }
 

@@ -1,11 +1,11 @@
 //! Posts each shard's requests on that shard's thread, within the limit that all shards share.
 
-use super::limit::Limit;
+use super::limit::ConcurrencyLimit;
 use super::pace::Load;
 use super::route::Route;
 use super::{FormReporter, Poster, PosterReply};
 use crate::queue::RequestId;
-use crate::queue::outgoing::Outgoing;
+use crate::queue::outgoing::OutgoingRequest;
 use crate::queue::retry::{RETRY_AFTER_MS_MAX, SendResult};
 use crate::queue::verdict::Verdict;
 use std::sync::{Arc, Mutex, PoisonError};
@@ -14,7 +14,7 @@ use tokio::sync::{mpsc, watch};
 use tokio::task::JoinSet;
 
 /// How long a request may still wait for its turn once the endpoint has new settings.
-const REPLACED_WAIT: Duration = Duration::from_secs(1);
+const RECONFIGURE_GRACE: Duration = Duration::from_secs(1);
 
 /// What the shards share for one endpoint: its settings, credentials and limit.
 #[derive(Debug, Clone)]
@@ -23,8 +23,9 @@ pub struct SharedPoster(Arc<Shared>);
 #[derive(Debug)]
 struct Shared {
     route: Arc<dyn Route>,
-    limit: Arc<Limit>,
-    /// One tenant's responses must not slow the others down, so their queue has its own limits.
+    limit: Arc<ConcurrencyLimit>,
+    /// With tenants, the queue limits requests itself, so that one tenant's responses do not slow
+    /// the others down.
     has_tenants: bool,
     shards: Vec<mpsc::UnboundedSender<PosterReply>>,
     reporter: Option<Mutex<FormReporter>>,
@@ -35,7 +36,7 @@ struct Shared {
 pub struct ShardPoster {
     poster: SharedPoster,
     shard: usize,
-    requests: mpsc::Receiver<Outgoing>,
+    requests: mpsc::Receiver<OutgoingRequest>,
 }
 
 #[doc(hidden)]
@@ -45,7 +46,7 @@ impl Poster {
         SharedPoster(Arc::new(Shared {
             has_tenants: self.call.tenant_header.is_some(),
             route: self.route.unwrap_or(self.call),
-            limit: Limit::new(self.pace, shards.clone()),
+            limit: ConcurrencyLimit::new(self.pace, shards.clone()),
             shards,
             reporter: self.reporter.map(Mutex::new),
         }))
@@ -53,8 +54,12 @@ impl Poster {
 }
 
 impl SharedPoster {
-    /// The poster of these requests, to be run on the thread that makes them.
-    pub fn for_shard(&self, shard: usize, requests: mpsc::Receiver<Outgoing>) -> ShardPoster {
+    /// Creates the poster for one shard's requests. Run it on that shard's thread.
+    pub fn for_shard(
+        &self,
+        shard: usize,
+        requests: mpsc::Receiver<OutgoingRequest>,
+    ) -> ShardPoster {
         let poster = self.clone();
         ShardPoster {
             poster,
@@ -67,27 +72,29 @@ impl SharedPoster {
         self.0.has_tenants
     }
 
-    /// Posts the `requests`, each of which `open` turns into its shard and its content.
+    /// Posts the `requests`. `open` turns each into its shard's index and the request to send.
     pub(crate) async fn post_all<T>(
         self,
         mut requests: mpsc::Receiver<T>,
-        open: impl Fn(T) -> (usize, Outgoing),
-        gives_back: bool,
+        open: impl Fn(T) -> (usize, OutgoingRequest),
+        cancels_waiting: bool,
     ) {
         let mut running = JoinSet::new();
         let (replace, is_replaced) = watch::channel(false);
         while let Some(next) = requests.recv().await {
             while running.try_join_next().is_some() {}
-            running.spawn(post(self.0.clone(), open(next), is_replaced.clone()));
+            let (shard, outgoing) = open(next);
+            running.spawn(post(self.0.clone(), shard, outgoing, is_replaced.clone()));
         }
-        replace.send_replace(gives_back);
+        replace.send_replace(cancels_waiting);
         while running.join_next().await.is_some() {}
     }
 }
 
 impl ShardPoster {
     /// Posts until all senders of the channel are dropped and every request has completed. The
-    /// endpoint has new settings then, so requests that keep waiting are given back.
+    /// endpoint has new settings then, so requests that keep waiting fail with
+    /// `SendResult::Unreached`.
     pub async fn run(self) {
         let of_shard = move |request| (self.shard, request);
         self.poster.post_all(self.requests, of_shard, true).await;
@@ -96,10 +103,12 @@ impl ShardPoster {
 
 async fn post(
     shared: Arc<Shared>,
-    (shard, next): (usize, Outgoing),
+    shard: usize,
+    next: OutgoingRequest,
     mut is_replaced: watch::Receiver<bool>,
 ) {
-    let (request, fails_alone) = (&next.request, next.fails_alone);
+    let request = &next.request;
+    let is_isolated_failure = next.is_isolated_failure;
     let mut reply = Reply {
         to: shared.shards.get(shard),
         id: request.id,
@@ -108,7 +117,7 @@ async fn post(
     let bytes = request.body.len() as u64;
     let known_form = Some(request.form).filter(|_| request.is_form_known);
     if request.attempt > 0 {
-        // The queue's clock has whole milliseconds, so its pause can be up to one too short.
+        // The queue's clock has whole milliseconds, so its pause can be up to 1 ms too short.
         tokio::time::sleep(Duration::from_millis(1)).await;
     }
     let turn = async {
@@ -116,12 +125,12 @@ async fn post(
             true => None,
             false => Some(shared.limit.permit().await),
         };
-        shared.limit.end_of_pause(permit.as_ref()).await;
+        shared.limit.wait_for_pause_end(permit.as_ref()).await;
         permit
     };
     let replaced = async {
         let _ = is_replaced.wait_for(|is_replaced| *is_replaced).await;
-        tokio::time::sleep(REPLACED_WAIT).await;
+        tokio::time::sleep(RECONFIGURE_GRACE).await;
     };
     let permit = tokio::select! {
         biased;
@@ -134,9 +143,9 @@ async fn post(
     };
     let started = Instant::now();
     let result = shared.route.clone().post(next).await;
-    let load = load(&result, fails_alone);
+    let load = classify_load(&result, is_isolated_failure);
     if let Some(permit) = permit {
-        permit.end(bytes, load, asked_pause_us(load, &result));
+        permit.end(bytes, load, requested_pause_us(load, &result));
     }
     if let (Load::Fine, Some(form), Some(reporter)) = (load, known_form, &shared.reporter) {
         let mut reporter = reporter.lock().unwrap_or_else(PoisonError::into_inner);
@@ -173,13 +182,13 @@ impl Drop for Reply<'_> {
 }
 
 /// Classifies a response by what it indicates about the receiver's load.
-pub(crate) fn load(result: &SendResult, fails_alone: bool) -> Load {
+pub(crate) fn classify_load(result: &SendResult, is_isolated_failure: bool) -> Load {
     match (Verdict::of(result), result.status()) {
         (_, None) => Load::Failing,
         (_, Some(413)) => Load::Unknown,
-        // A verdict on samples is no sign of load, even if a limit on series comes as a 429.
+        // A refusal of samples is no sign of load, even if a series limit is reported as a 429.
         (Verdict::Done | Verdict::Refused, _) => Load::Fine,
-        _ if fails_alone => Load::Unknown,
+        _ if is_isolated_failure => Load::Unknown,
         (_, Some(429)) => Load::Limited,
         (_, Some(408 | 425 | 500..)) => Load::Failing,
         _ => Load::Unknown,
@@ -187,8 +196,8 @@ pub(crate) fn load(result: &SendResult, fails_alone: bool) -> Load {
 }
 
 /// The pause that the receiver requests with `Retry-After`, capped at `RETRY_AFTER_MS_MAX`.
-pub(crate) fn asked_pause_us(load: Load, result: &SendResult) -> Option<u64> {
-    match (load, result) {
+pub(crate) fn requested_pause_us(classify_load: Load, result: &SendResult) -> Option<u64> {
+    match (classify_load, result) {
         (
             Load::Limited | Load::Failing,
             SendResult::Status {

@@ -1,43 +1,44 @@
 //! Batches of encoded samples, and their compressed request bodies (payloads), which can be split
-//! without reading the log again.
+//! without reading the WAL again.
 //!
 //! A batch keeps only compressed payloads, so pending data takes a tenth or less of its encoded
 //! size. Splitting a payload decompresses and parses it.
 //!
-//! In OTLP a point takes the place of a series. So nothing divides a point, and limits count
-//! points, while the books count the samples in them.
+//! For OTLP, a data point takes the place of a series. A point is never split, and size limits
+//! count points, while the sample counters count the samples in those points.
 
-use super::cut::Cut;
+use super::cut::Splitter;
 use crate::compress::request::{Compressor, Form, Message, uncompress};
-use crate::compress::v2::rewrite::{as_first_version, as_second_version};
+use crate::compress::v2::rewrite::{to_v1, to_v2};
 use crate::encode::merged::unmerge;
-use crate::otlp::{self, request::Points};
+use crate::otlp::{self, request::OtlpRequest};
 use ahash::AHashSet;
 use bytes::Bytes;
 use ringscrape_model::otlp::Encoding;
 use ringscrape_wal::scrape::Position;
 use xxhash_rust::xxh3::xxh3_64;
 
-/// A record slice: those samples of one log record (a scrape) that are in one request body. They
+/// A record slice: those samples of one WAL record (a scrape) that are in one request body. They
 /// reach the receiver together or not at all.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub(crate) struct RecordSlice {
-    /// The record's position in the log.
+    /// The record's position in the WAL.
     pub(crate) position: Position,
     pub(crate) end: Position,
-    /// See `Rounds::of`.
+    /// The position of the first record in this record's round. See `rounds`.
     pub(crate) round: Position,
-    /// The time of the scrape, or of the newest pushed sample. Receivers go by this.
+    /// The time of the scrape, or of the newest pushed sample. Receivers judge age by this time.
     pub(crate) timestamp_ms: i64,
-    /// The time of the record, which for a push is that of its arrival. Lag goes by this.
-    pub(crate) logged_ms: i64,
+    /// The time of the record, which for a push is its arrival time. Lag is measured from this
+    /// time.
+    pub(crate) written_ms: i64,
     /// The number of the record's `timeseries` fields or points in this payload.
     pub(crate) series: u32,
-    /// The number of samples in these.
+    /// The number of samples in these series or points.
     pub(crate) samples: u32,
     /// Key of the record's target.
     pub(crate) target: u64,
-    /// See `Route::MAY_REPEAT`.
+    /// Whether the receiver may already have these samples. See `Route::MAY_REPEAT`.
     pub(crate) may_repeat: bool,
 }
 
@@ -49,24 +50,24 @@ pub(crate) struct Series {
     pub(crate) hash: u64,
     /// 0 for a float or a gauge. Histograms and the other types of OTLP each have a number.
     pub(crate) kind: u8,
-    /// Its own timestamp, which need not be that of its scrape.
+    /// The sample's timestamp, which may differ from that of its scrape.
     pub(crate) timestamp_ms: i64,
 }
 
 impl Series {
-    pub(crate) fn has_own_time(&self) -> bool {
+    pub(crate) fn has_own_timestamp(&self) -> bool {
         self.timestamp_ms != self.record.timestamp_ms
     }
 }
 
 /// The rounds of one target's first and last record in a batch.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) struct Span {
+pub(crate) struct RoundSpan {
     pub(crate) first: Position,
     pub(crate) last: Position,
 }
 
-impl Span {
+impl RoundSpan {
     pub(crate) fn of(round: Position) -> Self {
         Self {
             first: round,
@@ -74,7 +75,7 @@ impl Span {
         }
     }
 
-    /// Whether two requests that hold these ranges of one target's log records may be in flight at
+    /// Whether two requests that hold these ranges of one target's WAL records may be in flight at
     /// once. That is safe only if both hold parts of the same single round, because different
     /// parts of a round share no series.
     pub(crate) fn may_overlap(self, other: Self) -> bool {
@@ -82,9 +83,9 @@ impl Span {
     }
 }
 
-/// What only a payload of OTLP has.
+/// The additional fields of an OTLP payload.
 #[derive(Debug, Clone)]
-pub(crate) struct OfPoints {
+pub(crate) struct OtlpInfo {
     pub(crate) encoding: Encoding,
     /// The number of samples in each point.
     pub(crate) samples: Box<[u32]>,
@@ -95,17 +96,17 @@ pub(crate) struct OfPoints {
 pub(crate) struct Payload {
     pub(crate) body: Bytes,
     pub(crate) form: Form,
-    pub(crate) otlp: Option<Box<OfPoints>>,
+    pub(crate) otlp: Option<Box<OtlpInfo>>,
     /// The uncompressed size of the body.
     pub(crate) raw_len: usize,
     /// The time of the oldest record, Unix ms.
     pub(crate) timestamp_ms: i64,
     pub(crate) series: u32,
-    /// The parts of log records that the payload contains, those of each target in log order. Their
+    /// The parts of WAL records that the payload contains, those of each target in WAL order. Their
     /// series counts add up to `series`.
     pub(crate) slices: Vec<RecordSlice>,
     /// The position of the oldest of these records.
-    first: Option<Position>,
+    first_position: Option<Position>,
     /// Whether the body has several records' samples under one copy of a series' labels.
     pub(crate) is_merged: bool,
 }
@@ -117,7 +118,7 @@ impl Payload {
             form,
             otlp: None,
             series: slices.iter().map(|slice| slice.series).sum(),
-            first: slices.iter().map(|slice| slice.position).min(),
+            first_position: slices.iter().map(|slice| slice.position).min(),
             timestamp_ms: slices
                 .iter()
                 .map(|slice| slice.timestamp_ms)
@@ -129,15 +130,15 @@ impl Payload {
         }
     }
 
-    pub(crate) fn of_points(
-        points: &Points,
+    pub(crate) fn from_points(
+        points: &OtlpRequest,
         encoding: Encoding,
         slices: Vec<RecordSlice>,
         compressor: &mut Compressor,
     ) -> Self {
         let body = otlp::body::compress(&points.raw, encoding, compressor);
         Self {
-            otlp: Some(Box::new(OfPoints {
+            otlp: Some(Box::new(OtlpInfo {
                 encoding,
                 samples: points.samples[..].into(),
             })),
@@ -151,11 +152,11 @@ impl Payload {
     }
 
     /// The position of the oldest record.
-    pub(crate) fn first(&self) -> Position {
-        self.first.expect("BUG: a payload has no record")
+    pub(crate) fn first_position(&self) -> Position {
+        self.first_position.expect("BUG: a payload has no record")
     }
 
-    /// Compresses another request of the same form.
+    /// Compresses `raw` in the same way as this payload's body.
     pub(crate) fn compress(&self, raw: &[u8], compressor: &mut Compressor) -> Bytes {
         match &self.otlp {
             Some(own) => otlp::body::compress(raw, own.encoding, compressor),
@@ -163,10 +164,10 @@ impl Payload {
         }
     }
 
-    fn cut<'a>(&self, raw: &'a [u8]) -> Cut<'a> {
+    fn cut<'a>(&self, raw: &'a [u8]) -> Splitter<'a> {
         match self.otlp {
-            Some(_) => Cut::Points(Box::new(otlp::request::Cut::new(raw))),
-            None => Cut::new(raw, self.form.message),
+            Some(_) => Splitter::Points(Box::new(otlp::request::PointSplitter::new(raw))),
+            None => Splitter::new(raw, self.form.message),
         }
     }
 
@@ -189,13 +190,14 @@ impl Payload {
             return;
         }
         let raw = match (self.form.message, form.message) {
-            (Message::V2, Message::V1) => as_first_version(&self.raw()),
-            (Message::V1, Message::V2) => as_second_version(&self.raw()),
+            (Message::V2, Message::V1) => to_v1(&self.raw()),
+            (Message::V1, Message::V2) => to_v2(&self.raw()),
             _ if self.is_merged => uncompress(&self.body, self.form.compression),
             _ => self.raw(),
         };
         self.is_merged &= form.message == Message::V1;
-        (self.form, self.raw_len) = (form, raw.len());
+        self.form = form;
+        self.raw_len = raw.len();
         self.body = compressor.compress_message(&raw, form);
     }
 
@@ -208,8 +210,9 @@ impl Payload {
     }
 
     /// Describes each series, in payload order.
-    pub(crate) fn list(&self) -> Vec<Series> {
-        let (raw, mut all) = (self.raw(), Vec::with_capacity(self.series as usize));
+    pub(crate) fn list_series(&self) -> Vec<Series> {
+        let raw = self.raw();
+        let mut all = Vec::with_capacity(self.series as usize);
         let mut cut = self.cut(&raw);
         let of_slice = |slice: &RecordSlice| std::iter::repeat_n(*slice, slice.series as usize);
         for record in self.slices.iter().flat_map(of_slice) {
@@ -226,7 +229,7 @@ impl Payload {
     }
 
     /// Calls `take` with the 1.0-encoded labels of each series.
-    pub(crate) fn each_labels(&self, mut take: impl FnMut(&[u8])) {
+    pub(crate) fn for_each_labels(&self, mut take: impl FnMut(&[u8])) {
         let raw = self.raw();
         let mut cut = self.cut(&raw);
         while let Some(labels) = cut.next() {
@@ -254,11 +257,15 @@ impl Payload {
         let mut parts = [Vec::new(), Vec::new()];
         let mut points = [Vec::new(), Vec::new()];
         let mut slices = self.slices.iter();
-        let (mut of, mut left) = (RecordSlice::default(), 0);
+        let mut of = RecordSlice::default();
+        let mut left = 0;
         let mut index = 0;
         while let Some(labels) = cut.next() {
             let part = usize::from(!in_first(index, labels));
-            let of_point = self.otlp.as_ref().map(|own| own.samples[index as usize]);
+            let of_point = self
+                .otlp
+                .as_ref()
+                .map(|points| points.samples[index as usize]);
             points[part].extend(of_point);
             let samples = of_point.unwrap_or(1);
             index += 1;
@@ -266,7 +273,8 @@ impl Payload {
             while left == 0
                 && let Some(slice) = slices.next()
             {
-                (of, left) = (*slice, slice.series);
+                of = *slice;
+                left = slice.series;
             }
             left = left.saturating_sub(1);
             let slices: &mut Vec<RecordSlice> = &mut parts[part];
@@ -287,10 +295,10 @@ impl Payload {
             (!slices.is_empty()).then(|| {
                 let body = self.compress(raw, compressor);
                 Self {
-                    otlp: self.otlp.as_deref().map(|own| {
-                        Box::new(OfPoints {
+                    otlp: self.otlp.as_deref().map(|from_points| {
+                        Box::new(OtlpInfo {
                             samples: points.into(),
-                            ..*own
+                            ..*from_points
                         })
                     }),
                     raw_len: raw.len(),
@@ -312,16 +320,16 @@ impl Payload {
         keys.filter(|key| seen.insert(*key)).collect()
     }
 
-    /// The earliest `RecordSlice::logged_ms`.
-    pub(crate) fn logged_ms(&self) -> i64 {
+    /// The time at which the oldest record was written to the WAL.
+    pub(crate) fn written_ms(&self) -> i64 {
         self.slices
             .iter()
-            .map(|one| one.logged_ms)
+            .map(|slice| slice.written_ms)
             .min()
             .unwrap_or(0)
     }
 
-    /// Splits the payload between log records: the record parts for which `in_first` returns true,
+    /// Splits the payload between WAL records: the record parts for which `in_first` returns true,
     /// and the rest.
     pub(crate) fn split_slices(
         &self,
@@ -383,7 +391,7 @@ mod tests {
             panic!("two parts")
         };
         let [Some(odd_targets), Some(other)] =
-            whole.split_slices(&mut compressor, |one| one.target % 2 == 1)
+            whole.split_slices(&mut compressor, |slice| slice.target % 2 == 1)
         else {
             panic!("targets of both kinds")
         };

@@ -3,9 +3,9 @@
 use super::stats::{DropCause, QueueStats};
 use std::ops::{Deref, DerefMut};
 
-/// Each row has a cause, the value of its label `cause`, and the released `DropCause` that is most
-/// like it. That decides whether it is a failure, and stands for it in `QueueStats`, in notices
-/// and in the metrics of adopted logs.
+/// Each row has a cause, the value of the metric label `cause`, and the closest `DropCause` of the
+/// public API. The `DropCause` decides whether the drop is a failure, and is used in `QueueStats`,
+/// in notices and in the metrics of adopted WALs.
 macro_rules! causes {
     ($($cause:ident, $name:literal, $group:ident;)*) => {
         /// Why samples were dropped. `engine/docs/remote-write.md` explains the causes.
@@ -41,7 +41,7 @@ impl Cause {
         TABLE[self as usize].1
     }
 
-    /// The released cause that includes this one.
+    /// The coarser cause of the public API that includes this one.
     pub fn group(self) -> DropCause {
         TABLE[self as usize].2
     }
@@ -58,10 +58,13 @@ pub struct Dropped([u64; TABLE.len()]);
 impl Dropped {
     /// Adds the numbers of another queue.
     pub fn add(&mut self, other: &Self) {
-        (self.0.iter_mut().zip(other.0)).for_each(|(own, other)| *own += other);
+        self.0
+            .iter_mut()
+            .zip(other.0)
+            .for_each(|(count, other)| *count += other);
     }
 
-    /// The numbers of a queue of which only the groups are known.
+    /// The counts of a queue for which only the coarser `DropCause`s are known.
     pub fn of_groups(stats: &QueueStats) -> Self {
         Self(std::array::from_fn(|at| {
             stats.samples_dropped.get(at).copied().unwrap_or(0)
@@ -77,21 +80,21 @@ impl Dropped {
 /// All counters of a queue.
 #[derive(Debug, Default)]
 pub(crate) struct Counters {
-    released: QueueStats,
+    public_stats: QueueStats,
     pub(crate) dropped: Dropped,
-    pub(crate) tally: Tally,
+    pub(crate) accounting: AccountCounters,
     /// The samples that an HA tracker has acknowledged and discarded.
     pub(crate) deduplicated: u64,
-    /// The samples that could not form a point of OTLP with the others of their family.
+    /// The samples that could not be combined with the rest of their family into one OTLP point.
     pub(crate) sent_as_plain: u64,
     /// Whether the receiver has refused a sample as out of order or too old.
-    pub(crate) has_come_too_late: bool,
+    pub(crate) has_late_refusal: bool,
 }
 
 impl Counters {
     pub(crate) fn drop_samples(&mut self, cause: Cause, samples: u64) {
         self.dropped.0[cause as usize] += samples;
-        self.released.drop_samples(cause.group(), samples);
+        self.public_stats.drop_samples(cause.group(), samples);
     }
 }
 
@@ -99,13 +102,13 @@ impl Deref for Counters {
     type Target = QueueStats;
 
     fn deref(&self) -> &QueueStats {
-        &self.released
+        &self.public_stats
     }
 }
 
 impl DerefMut for Counters {
     fn deref_mut(&mut self) -> &mut QueueStats {
-        &mut self.released
+        &mut self.public_stats
     }
 }
 
@@ -116,17 +119,17 @@ impl DropCause {
     }
 }
 
-/// The counters that only the books need.
+/// The counters that only `SampleAccounts` needs.
 #[derive(Debug, Clone, Copy, Default)]
-pub struct Tally {
-    /// Those of `QueueStats::samples_resent` that the receiver has named as duplicates.
-    pub resent_with_proof: u64,
-    /// Values that are not for this endpoint: those of its other URLs, native histograms that are
-    /// turned off, and those that the scrape or downsampling has marked as not to be sent.
-    pub passed_over: u64,
-    /// Filtered values of batches that a cap has discarded. They are counted once more, as lost or
-    /// when they are read again.
-    pub filtered_in_vain: u64,
+pub struct AccountCounters {
+    /// How many of `QueueStats::samples_resent` the receiver has confirmed as duplicates.
+    pub confirmed_duplicates: u64,
+    /// Values that are not for this endpoint: series of its other URLs, disabled native histograms,
+    /// and values that the scrape or downsampling has marked as not to be sent.
+    pub skipped: u64,
+    /// Filtered values of batches that were discarded when a backlog limit deleted their records.
+    /// They are counted a second time, either as lost or when they are read again.
+    pub filtered_then_discarded: u64,
 }
 
 #[cfg(test)]

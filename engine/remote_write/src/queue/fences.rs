@@ -1,60 +1,65 @@
-//! Knows which records must wait until another log has been sent.
+//! Tracks which records must wait until another WAL has been sent.
 //!
 //! Samples must arrive in order, and a target's previous owner may still have unsent ones. So a
-//! fence closes the log for some targets from a position on, until it is opened tenant by tenant.
-//! It stays closed for single targets that are late in the other log.
+//! *fence* holds back some targets' records from a WAL position on, until it is opened tenant by
+//! tenant. It stays closed for single targets that are late in the other WAL.
+//!
+//! A *waiter* is another node with a fence that waits for this WAL. Its *mark* is the position up
+//! to which this WAL must be acknowledged.
 
 use super::EVERY_TARGET;
-use super::fronts::CURRENT_MS;
+use super::watermarks::FRESH_AGE_MS;
 use ringscrape_wal::scrape::Position;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-/// Begins the entry in a list of lacking tenants that has the keys of single targets instead. No
-/// tenant's id has this character.
-const TARGETS: char = '#';
+/// In a list of unacknowledged tenants, this starts the entry that has target keys instead of a
+/// tenant id. No tenant id contains this character.
+const TARGET_PREFIX: char = '#';
 /// Release 0.2.0 may follow a key with this and the hash of one series. The whole target waits.
-const SERIES: char = '.';
+const SERIES_SEPARATOR: char = '.';
 
-/// The entry for these targets, unless there are none.
+/// The entry that names these targets in a list of unacknowledged tenants, unless there are none.
 pub(super) fn targets_entry<'a>(keys: impl IntoIterator<Item = &'a u64>) -> Option<String> {
-    let keys = keys.into_iter().map(|key| format!("{TARGETS}{key:x}"));
+    let keys = keys
+        .into_iter()
+        .map(|key| format!("{TARGET_PREFIX}{key:x}"));
     Some(String::from_iter(keys)).filter(|entry| !entry.is_empty())
 }
 
-fn target_in(word: &str) -> Option<u64> {
-    u64::from_str_radix(word.split(SERIES).next()?, 16).ok()
+fn parse_target_key(word: &str) -> Option<u64> {
+    u64::from_str_radix(word.split(SERIES_SEPARATOR).next()?, 16).ok()
 }
 
 pub(super) fn is_tenant(entry: &str) -> bool {
-    !entry.starts_with(TARGETS)
+    !entry.starts_with(TARGET_PREFIX)
 }
 
 /// The closed fences of one queue.
 #[derive(Debug, Default)]
 pub(super) struct Fences {
     all: Vec<Fence>,
-    /// Whether another log is being read than the one that the fences are in.
+    /// Whether the fences are ignored, because a WAL other than theirs is being read.
     pub(super) is_suspended: bool,
 }
 
 #[derive(Debug)]
 pub(super) struct Fence {
     pub(super) id: u64,
-    /// Sorted.
+    /// The keys of the targets that it holds back, sorted.
     pub(super) targets: Box<[u64]>,
     pub(super) from: Position,
     /// The tenants for which it is closed; `None` for all.
     pub(super) tenants: Option<BTreeSet<Box<str>>>,
     /// The time of the oldest sample that it waits for, if known.
-    pub(super) awaited_ms: Option<i64>,
-    /// Set if it is what remains of a fence for late targets: their `targets_entry`.
-    pub(super) entry: Option<String>,
+    pub(super) oldest_awaited_ms: Option<i64>,
+    /// Set if the fence is still closed only for late targets: their `targets_entry`.
+    pub(super) late_targets_entry: Option<String>,
 }
 
-/// The fences as one tenant meets them. An endpoint without tenants has one with an empty id.
+/// One tenant's view of the fences. An endpoint without tenants has one tenant with an empty id.
 #[derive(Debug, Clone, Copy, Default)]
-pub(super) struct Gate<'a> {
+pub(super) struct FenceGate<'a> {
     fences: &'a [Fence],
     tenant: &'a str,
 }
@@ -86,38 +91,42 @@ impl Fences {
             targets,
             from,
             tenants: None,
-            awaited_ms: None,
-            entry: None,
+            oldest_awaited_ms: None,
+            late_targets_entry: None,
         }));
     }
 
-    /// Opens a fence for all tenants and targets but the `lacking` ones. What was opened is not
-    /// closed again. Returns whether that has changed its targets.
-    pub(super) fn open(&mut self, id: u64, lacking: &[&str]) -> bool {
-        let (lacking, entries): (Vec<&str>, Vec<&str>) =
-            lacking.iter().partition(|one| is_tenant(one));
-        let own = || self.all.iter().filter(|one| one.id == id);
-        let words = entries.iter().flat_map(|entry| entry.split(TARGETS));
-        let mut keys = BTreeSet::from_iter(words.filter_map(target_in));
-        // After a restart or an adoption, the other log names whole tenants again in place of
+    /// Opens a fence for all tenants and targets but the `unacknowledged` ones. What was opened is
+    /// not closed again. Returns whether the fence's set of targets has changed.
+    pub(super) fn open(&mut self, id: u64, unacknowledged: &[&str]) -> bool {
+        let (unacknowledged, entries): (Vec<&str>, Vec<&str>) =
+            unacknowledged.iter().partition(|entry| is_tenant(entry));
+        let with_id = || self.all.iter().filter(|fence| fence.id == id);
+        let words = entries.iter().flat_map(|entry| entry.split(TARGET_PREFIX));
+        let mut keys = BTreeSet::from_iter(words.filter_map(parse_target_key));
+        // After a restart or an adoption, the other WAL names whole tenants again in place of
         // their late targets. Those targets must go on waiting, although their tenant does not.
-        let is_closed = |id: &&str| own().any(|one| one.entry.is_none() && one.is_closed_for(id));
-        if !lacking.iter().all(is_closed) {
-            let late = own().filter(|one| one.entry.is_some());
-            keys.extend(late.flat_map(|one| &one.targets));
+        let is_closed = |id: &&str| {
+            with_id().any(|fence| fence.late_targets_entry.is_none() && fence.is_closed_for(id))
+        };
+        if !unacknowledged.iter().all(is_closed) {
+            let late = with_id().filter(|fence| fence.late_targets_entry.is_some());
+            keys.extend(late.flat_map(|fence| &fence.targets));
         }
-        keys.retain(|key| own().any(|one| one.is_for(*key)));
-        let has_changed = own().any(|one| match one.entry {
-            Some(_) => !one.targets.iter().all(|key| keys.contains(key)),
+        keys.retain(|key| with_id().any(|fence| fence.is_for(*key)));
+        let has_changed = with_id().any(|fence| match fence.late_targets_entry {
+            Some(_) => !fence.targets.iter().all(|key| keys.contains(key)),
             None => !keys.is_empty(),
         });
         let rest = self.narrowed_to(id, &keys);
-        self.all
-            .retain(|one| one.id != id || (one.entry.is_none() && !lacking.is_empty()));
+        self.all.retain(|fence| {
+            fence.id != id || (fence.late_targets_entry.is_none() && !unacknowledged.is_empty())
+        });
         for Fence { tenants, .. } in self.with_id(id) {
-            let mut lacking = BTreeSet::from_iter(lacking.iter().map(|id| Box::from(*id)));
-            lacking.retain(|id| tenants.as_ref().is_none_or(|all| all.contains(id)));
-            *tenants = Some(lacking);
+            let mut unacknowledged =
+                BTreeSet::from_iter(unacknowledged.iter().map(|id| Box::from(*id)));
+            unacknowledged.retain(|id| tenants.as_ref().is_none_or(|all| all.contains(id)));
+            *tenants = Some(unacknowledged);
         }
         self.all.extend(rest);
         has_changed
@@ -134,7 +143,7 @@ impl Fences {
         }
         let narrowed = |(fence, targets): (&Fence, BTreeSet<u64>)| {
             Some(Fence {
-                entry: Some(targets_entry(&targets)?),
+                late_targets_entry: Some(targets_entry(&targets)?),
                 targets: targets.into_iter().collect(),
                 tenants: fence.tenants.clone(),
                 ..*fence
@@ -148,97 +157,104 @@ impl Fences {
     }
 
     /// Whether no target of any tenant may pass `position`.
-    pub(super) fn stop_all_at(&self, position: Position) -> bool {
-        let stops = |one: &Fence| one.tenants.is_none() && one.from <= position;
-        let mut fences = self.gate("").closed();
-        fences.any(|one| one.is_for_every_target() && stops(one))
+    pub(super) fn blocks_all_at(&self, position: Position) -> bool {
+        let stops = |fence: &Fence| fence.tenants.is_none() && fence.from <= position;
+        let mut fences = self.gate("").closed_fences();
+        fences.any(|fence| fence.is_for_every_target() && stops(fence))
     }
 
-    /// The fences and their targets for which a node waits that has its mark at `end`. A target may
-    /// have moved on before it got a record here. Only its present stay concerns no other node,
-    /// unless both have scraped it in a partition. That may be so if the target is late, or if the
-    /// asker has a later fence for it.
-    pub(super) fn awaited(
+    /// The fences, with each of their targets, that a waiter with its mark at `end` has to wait
+    /// for. A target may have moved on before it got a record here. The latest fence of a target
+    /// that this node still scrapes is left out, unless both nodes may have scraped it during a
+    /// partition. That is possible if the target is late, or if the waiter has a later fence for
+    /// it.
+    pub(super) fn awaited_by(
         &self,
         end: Position,
-        asker: Asker<'_>,
+        waiter: Waiter<'_>,
     ) -> impl Iterator<Item = (&Fence, u64)> {
         let all = self.gate("").fences;
         let earlier = all
             .iter()
-            .filter(move |one| asker.waits_for(one.id, one.from < end));
-        let pairs = earlier.flat_map(|one| one.targets.iter().map(move |target| (one, *target)));
-        let pairs = pairs.filter(move |(_, target)| asker.has(*target));
+            .filter(move |fence| waiter.waits_for(fence.id, fence.from < end));
+        let pairs =
+            earlier.flat_map(|fence| fence.targets.iter().map(move |target| (fence, *target)));
+        let pairs = pairs.filter(move |(_, target)| waiter.has(*target));
         pairs.filter(move |(fence, target)| {
-            let is_later = |one: &Fence| (fence.from, fence.id) < (one.from, one.id);
-            fence.entry.is_some()
-                || asker.targets.is_some() && asker.goes_by_id(fence.id)
-                || !(asker.is_here)(*target)
-                || all.iter().any(|one| is_later(one) && one.is_for(*target))
+            let is_later =
+                |other_fence: &Fence| (fence.from, fence.id) < (other_fence.from, other_fence.id);
+            fence.late_targets_entry.is_some()
+                || waiter.targets.is_some() && waiter.is_ordered_by_id(fence.id)
+                || !(waiter.is_scraped_here)(*target)
+                || all
+                    .iter()
+                    .any(|fence| is_later(fence) && fence.is_for(*target))
         })
     }
 
-    pub(super) fn gate<'a>(&'a self, tenant: &'a str) -> Gate<'a> {
+    pub(super) fn gate<'a>(&'a self, tenant: &'a str) -> FenceGate<'a> {
         let fences = if self.is_suspended {
             &[]
         } else {
             &self.all[..]
         };
-        Gate { fences, tenant }
+        FenceGate { fences, tenant }
     }
 }
 
-impl<'a> Gate<'a> {
-    pub(super) fn closed(self) -> impl Iterator<Item = &'a Fence> {
+impl<'a> FenceGate<'a> {
+    pub(super) fn closed_fences(self) -> impl Iterator<Item = &'a Fence> {
         let fences = self.fences.iter();
-        fences.filter(move |one| one.is_closed_for(self.tenant))
+        fences.filter(move |fence| fence.is_closed_for(self.tenant))
     }
 
     /// A fence that holds back the target's record at `position`.
-    pub(super) fn holding(self, target: u64, position: Position) -> Option<&'a Fence> {
-        self.closed()
+    pub(super) fn blocking_fence(self, target: u64, position: Position) -> Option<&'a Fence> {
+        self.closed_fences()
             .find(|fence| fence.from <= position && fence.is_for(target))
     }
 }
 
-/// Another node that waits for this log.
+/// Another node that waits for this WAL.
 #[derive(Clone, Copy)]
-pub struct Asker<'a> {
-    /// Whether this node scrapes a target. If it does, the other one does not wait for that.
-    pub is_here: &'a dyn Fn(u64) -> bool,
-    /// It waits for the fences with lower ids. If this or the id is `u64::MAX`, it waits for a
-    /// fence that is before its mark.
+pub struct Waiter<'a> {
+    /// Whether this node scrapes a target. If so, the waiter does not wait for that target.
+    pub is_scraped_here: &'a dyn Fn(u64) -> bool,
+    /// The waiter waits for the fences with lower ids than this. If this or a fence's id is
+    /// `u64::MAX`, it waits for that fence if the fence is before its mark.
     pub fences_below: u64,
-    /// The sorted keys of its fence, if it needs no other target's held records.
+    /// The sorted target keys of the waiter's fence, if it need not wait for other targets' held
+    /// records.
     pub targets: Option<&'a [u64]>,
 }
 
-/// What a fence of another node waits for in a log.
+/// What a fence of another node waits for in a WAL.
 #[derive(Debug, Clone, PartialEq)]
-pub struct Awaited {
-    /// Its mark, with one position for each shard of the log that made it.
+pub struct FenceWait {
+    /// The positions up to which the WAL must be acknowledged, one for each shard of that WAL.
     pub ends: Vec<Position>,
-    /// See [`Asker`].
+    /// See [`Waiter::fences_below`].
     pub fences_below: u64,
-    /// See [`Asker`].
+    /// See [`Waiter::targets`].
     pub targets: Option<Arc<[u64]>>,
 }
 
-impl Asker<'_> {
-    /// One that waits for all that is before its mark.
+impl Waiter<'_> {
+    /// A waiter that waits for everything before its mark.
     pub const FOR_ALL: Self = Self {
-        is_here: &|_| false,
+        is_scraped_here: &|_| false,
         fences_below: u64::MAX,
         targets: None,
     };
 
-    /// The id of a fence has the time of its closing above this many bits.
+    /// The number of low bits of a fence id that are a serial number. The higher bits are the time
+    /// at which it was closed.
     pub const SERIAL_BITS: u32 = 20;
 
-    /// Whether a record is far newer than the asker's fence. A mark that was asked for late has
-    /// such records, although they cannot be older than those behind the fence.
+    /// Whether the waiter's fence was closed long before a record's time. A mark that was requested
+    /// late covers such records, although they cannot be older than those behind the fence.
     pub(super) fn is_long_before(self, record_ms: i64) -> bool {
-        ((self.fences_below >> Self::SERIAL_BITS) as i64) + CURRENT_MS < record_ms
+        ((self.fences_below >> Self::SERIAL_BITS) as i64) + FRESH_AGE_MS < record_ms
     }
 
     fn has(self, target: u64) -> bool {
@@ -249,20 +265,21 @@ impl Asker<'_> {
     }
 
     fn waits_for(self, fence: u64, is_before_mark: bool) -> bool {
-        match self.goes_by_id(fence) {
+        match self.is_ordered_by_id(fence) {
             true => fence < self.fences_below,
             false => is_before_mark,
         }
     }
 
-    /// Waits that follow the order of ids cannot form a cycle.
-    fn goes_by_id(self, fence: u64) -> bool {
+    /// Whether fence ids decide if the waiter waits for this fence. Waits in id order cannot form a
+    /// cycle.
+    fn is_ordered_by_id(self, fence: u64) -> bool {
         self.fences_below.max(fence) != u64::MAX
     }
 }
 
-impl std::fmt::Debug for Asker<'_> {
+impl std::fmt::Debug for Waiter<'_> {
     fn fmt(&self, to: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        write!(to, "Asker({})", self.fences_below)
+        write!(to, "Waiter({})", self.fences_below)
     }
 }

@@ -7,12 +7,12 @@ use ringscrape_wal::scrape::Position;
 use ringscrape_wal::tail::Entry;
 use std::collections::VecDeque;
 
-/// With this much in its inbox, a tenant falls behind: further records stay in the log.
+/// With this much in its inbox, a tenant falls behind: further records stay in the WAL.
 pub(super) const INBOX_BYTES_MAX: usize = 1 << 20;
 
 #[derive(Debug, Default)]
 pub(super) struct Inbox {
-    /// Those of each target are in log order.
+    /// The records of each target are in WAL order.
     records: VecDeque<Entry>,
     /// Whether several lanes have added records, so that the first may not be the oldest.
     is_mixed: bool,
@@ -56,7 +56,10 @@ impl Inbox {
 
     pub(super) fn push(&mut self, entry: &Entry, due_ms: u64) {
         match self.records.back() {
-            None => (self.due_ms, self.is_mixed) = (due_ms, false),
+            None => {
+                self.due_ms = due_ms;
+                self.is_mixed = false;
+            }
             Some(last) => self.is_mixed |= entry.position < last.position,
         }
         self.samples += u64::from(positions(&entry.scrape));

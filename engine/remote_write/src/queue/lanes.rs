@@ -1,15 +1,15 @@
-//! Tracks which records of the log a stream has yet to take, as lanes.
+//! Tracks which records of the WAL a stream has yet to take, as lanes.
 //!
-//! A *lane* is a cursor with a selector. The *head* is the foremost lane, and selects all targets.
-//! A record that it may not take splits off a lane that stays behind: at a fence until that opens,
-//! while its target is held, or for want of memory. A lane that is free reads the log again, and
-//! merges with the head when it gets there.
+//! A *lane* is a secondary cursor that selects some or all targets. The *head* is the foremost
+//! cursor, and selects all targets. When the head may not take a record, it leaves a lane behind:
+//! at a fence until that opens, while the target is held, or when memory is short. A *free* lane
+//! waits for nothing. It reads the WAL again, and merges with the head when it gets there.
 //!
-//! **A record is taken by the last of the lanes that select it.** So each is taken once, and those
-//! of a target in order, however fences overlap.
+//! **A record is taken by the rearmost of the lanes that select it.** So each record is taken once,
+//! and those of a target in order, however fences overlap.
 
-use super::fences::Gate;
-use super::fronts::CURRENT_MS;
+use super::fences::FenceGate;
+use super::watermarks::FRESH_AGE_MS;
 use crate::read::source::{LogSource, Next};
 use ringscrape_wal::definition::Route;
 use ringscrape_wal::outline::Outline;
@@ -17,7 +17,7 @@ use ringscrape_wal::scrape::{Position, Scrape};
 use ringscrape_wal::tail::Entry;
 use std::collections::BTreeMap;
 
-/// The end of a range that has none.
+/// The end position of an unbounded range.
 pub(super) const NO_END: Position = Position {
     segment: u64::MAX,
     offset: 0,
@@ -25,15 +25,16 @@ pub(super) const NO_END: Position = Position {
 
 /// What lanes need to know of a record.
 #[derive(Debug, Clone, Copy)]
-pub(super) struct Record {
+pub(super) struct RecordInfo {
     pub(super) target: u64,
     pub(super) position: Position,
     pub(super) timestamp_ms: i64,
-    /// The time of its samples, if it is part of a pushed backlog. An outline does not tell that.
+    /// The time of its samples, if it is part of a pushed backlog. Always `None` if built from an
+    /// `Outline`.
     pub(super) backlog_ms: Option<i64>,
 }
 
-impl Record {
+impl RecordInfo {
     pub(super) fn of(entry: &Entry) -> Self {
         Self {
             target: entry.scrape.target.key,
@@ -43,7 +44,7 @@ impl Record {
         }
     }
 
-    pub(super) fn outlined(outline: &Outline) -> Self {
+    pub(super) fn from_outline(outline: &Outline) -> Self {
         Self {
             target: outline.target.key,
             position: outline.position,
@@ -58,7 +59,7 @@ impl Record {
 fn backlog_ms(scrape: &Scrape) -> Option<i64> {
     let sides = scrape.sides.as_ref()?;
     let times = || sides.timestamps.iter().map(|side| side.timestamp_ms);
-    let is_old = |at_ms: i64| scrape.timestamp_ms.saturating_sub(at_ms) > CURRENT_MS;
+    let is_old = |at_ms: i64| scrape.timestamp_ms.saturating_sub(at_ms) > FRESH_AGE_MS;
     (scrape.route.has(Route::PUSHED) && times().all(is_old)).then(|| times().max())?
 }
 
@@ -74,9 +75,11 @@ struct Lane {
 }
 
 impl Lane {
-    fn selects(&self, record: Record) -> bool {
+    fn selects(&self, record: RecordInfo) -> bool {
         let has = |targets: &BTreeMap<u64, Position>| {
-            (targets.get(&record.target)).is_some_and(|from| *from <= record.position)
+            targets
+                .get(&record.target)
+                .is_some_and(|from| *from <= record.position)
         };
         self.next <= record.position && self.targets.as_ref().is_none_or(has)
     }
@@ -85,8 +88,9 @@ impl Lane {
         self.targets.as_ref().is_some_and(BTreeMap::is_empty)
     }
 
-    /// Ends the selection of a target by name, and leaps over what only that was read for.
-    fn leave_out(&mut self, target: u64) {
+    /// Removes a target from the lane, and skips ahead to the first position that another target
+    /// needs.
+    fn remove_target(&mut self, target: u64) {
         if let Some(targets) = &mut self.targets
             && targets.remove(&target).is_some()
             && targets.values().all(|from| *from > self.next)
@@ -103,17 +107,17 @@ impl Lane {
 pub(super) struct Lanes {
     all: Vec<Lane>,
     /// The lanes of held targets, by their keys. Each stands at its first record.
-    held: BTreeMap<u64, Record>,
+    held: BTreeMap<u64, RecordInfo>,
 }
 
 impl Lanes {
     /// Whether the head takes this record. If a fence holds it back, a lane stays there.
     #[inline]
-    pub(super) fn head_takes(&mut self, record: Record, gate: Gate<'_>) -> bool {
-        if self.select(record) {
+    pub(super) fn head_takes(&mut self, record: RecordInfo, gate: FenceGate<'_>) -> bool {
+        if self.any_selects(record) {
             return false;
         }
-        let Some(fence) = gate.holding(record.target, record.position) else {
+        let Some(fence) = gate.blocking_fence(record.target, record.position) else {
             return true;
         };
         match fence.is_for_every_target() {
@@ -124,7 +128,7 @@ impl Lanes {
     }
 
     /// Whether the free lanes take this record, which is the next one that they come to.
-    pub(super) fn free_take(&mut self, record: Record, gate: Gate<'_>) -> bool {
+    pub(super) fn free_lanes_take(&mut self, record: RecordInfo, gate: FenceGate<'_>) -> bool {
         let mut selecting = self
             .all
             .iter()
@@ -133,12 +137,14 @@ impl Lanes {
         if selecting.peek().is_none() || selecting.any(|lane| lane.fence.is_some()) {
             return false;
         }
-        let Some(fence) = gate.holding(record.target, record.position) else {
+        let Some(fence) = gate.blocking_fence(record.target, record.position) else {
             return true;
         };
         if fence.is_for_every_target() {
             self.move_to(record.position, Some(record.timestamp_ms));
-            let arrived = self.free().filter(|lane| lane.next == record.position);
+            let arrived = self
+                .free_lanes()
+                .filter(|lane| lane.next == record.position);
             arrived.for_each(|lane| lane.fence = Some(fence.id));
         } else {
             self.split_target(record, Some(fence.id));
@@ -146,10 +152,14 @@ impl Lanes {
         false
     }
 
-    /// Whether a record that has been taken stays in the log after all. The lane of a held target
-    /// has it then, which begins here if the target `is_held`.
+    /// Whether a selected record has to stay in the WAL because its target is held. If the target
+    /// has no held lane yet and `is_held` returns true, such a lane begins at this record.
     #[inline]
-    pub(super) fn holds(&mut self, record: Record, is_held: impl FnOnce() -> bool) -> bool {
+    pub(super) fn hold_if_needed(
+        &mut self,
+        record: RecordInfo,
+        is_held: impl FnOnce() -> bool,
+    ) -> bool {
         let first = self.held.get(&record.target);
         if first.is_some_and(|first| first.position <= record.position) {
             return true;
@@ -157,7 +167,8 @@ impl Lanes {
         let is_held = is_held();
         if is_held {
             self.held.insert(record.target, record);
-            self.free().for_each(|lane| lane.leave_out(record.target));
+            self.free_lanes()
+                .for_each(|lane| lane.remove_target(record.target));
             self.all.retain(|lane| !lane.is_empty());
         }
         is_held
@@ -171,7 +182,7 @@ impl Lanes {
     }
 
     /// Whether any lane selects this record.
-    pub(super) fn select(&self, record: Record) -> bool {
+    pub(super) fn any_selects(&self, record: RecordInfo) -> bool {
         self.all.iter().any(|lane| lane.selects(record))
     }
 
@@ -187,16 +198,20 @@ impl Lanes {
 
     /// Leaves this record and all later ones of its target to the lane that waits at `fence`, or
     /// else to a free one.
-    pub(super) fn split_target(&mut self, record: Record, fence: Option<u64>) {
-        let (position, timestamp_ms) = (record.position, Some(record.timestamp_ms));
+    pub(super) fn split_target(&mut self, record: RecordInfo, fence: Option<u64>) {
+        let position = record.position;
+        let timestamp_ms = Some(record.timestamp_ms);
         for lane in self.all.iter_mut().filter(|lane| lane.fence == fence) {
             let Some(targets) = &mut lane.targets else {
                 continue;
             };
             if position < lane.next {
                 // The other targets must not go back with the lane.
-                (targets.values_mut()).for_each(|from| *from = lane.next.max(*from));
-                (lane.next, lane.timestamp_ms) = (position, timestamp_ms);
+                targets
+                    .values_mut()
+                    .for_each(|from| *from = lane.next.max(*from));
+                lane.next = position;
+                lane.timestamp_ms = timestamp_ms;
             }
             let from = targets.entry(record.target).or_insert(position);
             *from = position.min(*from);
@@ -210,14 +225,16 @@ impl Lanes {
         });
     }
 
-    fn free(&mut self) -> impl Iterator<Item = &mut Lane> {
+    fn free_lanes(&mut self) -> impl Iterator<Item = &mut Lane> {
         self.all.iter_mut().filter(|lane| lane.fence.is_none())
     }
 
-    /// Notes that the log has been read from `behind` up to `to`, for all free lanes on the way.
+    /// Moves all free lanes that are at or before `to` up to that position, after the WAL was read
+    /// to there.
     pub(super) fn move_to(&mut self, to: Position, timestamp_ms: Option<i64>) {
-        for lane in self.free().filter(|lane| lane.next <= to) {
-            (lane.next, lane.timestamp_ms) = (to, timestamp_ms.or(lane.timestamp_ms));
+        for lane in self.free_lanes().filter(|lane| lane.next <= to) {
+            lane.next = to;
+            lane.timestamp_ms = timestamp_ms.or(lane.timestamp_ms);
         }
     }
 
@@ -228,9 +245,10 @@ impl Lanes {
     }
 
     /// Frees the lanes whose fences have opened.
-    pub(super) fn release(&mut self, gate: Gate<'_>) {
+    pub(super) fn release(&mut self, gate: FenceGate<'_>) {
         for lane in &mut self.all {
-            (lane.fence).take_if(|id| gate.closed().all(|fence| fence.id != *id));
+            lane.fence
+                .take_if(|id| gate.closed_fences().all(|fence| fence.id != *id));
         }
     }
 
@@ -245,13 +263,13 @@ impl Lanes {
         }
     }
 
-    /// Where the log has to be read again, for the last of the free lanes.
-    pub(super) fn behind(&self) -> Option<Position> {
+    /// The position of the oldest free lane, from which the WAL has to be read again.
+    pub(super) fn catch_up_position(&self) -> Option<Position> {
         let free = self.all.iter().filter(|lane| lane.fence.is_none());
         free.map(|lane| lane.next).min()
     }
 
-    /// The position of the last lane.
+    /// The position of the oldest lane.
     pub(super) fn oldest(&self) -> Option<Position> {
         let lanes = self.all.iter().map(|lane| lane.next);
         lanes.chain(self.oldest_held()).min()
@@ -261,11 +279,12 @@ impl Lanes {
         self.held.values().map(|first| first.position).min()
     }
 
-    /// Where each target goes on, in the lanes that wait at fences or else in all others. `None`
-    /// stands for all targets.
-    pub(super) fn places(&self, at_fences: bool) -> Vec<(Option<u64>, Position)> {
+    /// The next position of each target in the lanes that wait at fences if `at_fences`, else in
+    /// all other lanes. `None` stands for all targets.
+    pub(super) fn target_positions(&self, at_fences: bool) -> Vec<(Option<u64>, Position)> {
         let held = self.held.values().filter(|_| !at_fences);
-        let mut places = Vec::from_iter(held.map(|first| (Some(first.target), first.position)));
+        let mut target_positions =
+            Vec::from_iter(held.map(|first| (Some(first.target), first.position)));
         for lane in self
             .all
             .iter()
@@ -273,33 +292,42 @@ impl Lanes {
         {
             let place = |(key, from): (&u64, &Position)| (Some(*key), lane.next.max(*from));
             match &lane.targets {
-                Some(targets) => places.extend(targets.iter().map(place)),
-                None => places.push((None, lane.next)),
+                Some(targets) => target_positions.extend(targets.iter().map(place)),
+                None => target_positions.push((None, lane.next)),
             }
         }
-        places
+        target_positions
     }
 
-    /// The time at which the last lane is, of those that wait at fences or else of the free ones.
+    /// The time of the oldest lane that waits at a fence if `at_fences`, else of the oldest free
+    /// lane.
     pub(super) fn oldest_ms(&self, at_fences: bool) -> Option<i64> {
-        let lanes = self.all.iter().filter(|it| it.fence.is_some() == at_fences);
+        let lanes = self
+            .all
+            .iter()
+            .filter(|lane| lane.fence.is_some() == at_fences);
         lanes.filter_map(|lane| lane.timestamp_ms).min()
     }
 
-    /// Whether the last of the free lanes has yet to meet its first record.
+    /// Whether the oldest free lane has not read a record yet, so that its time is unknown.
     pub(super) fn has_unknown_time(&self) -> bool {
         let free = self.all.iter().filter(|lane| lane.fence.is_none());
-        (free.min_by_key(|lane| lane.next)).is_some_and(|lane| lane.timestamp_ms.is_none())
+        free.min_by_key(|lane| lane.next)
+            .is_some_and(|lane| lane.timestamp_ms.is_none())
     }
 
     /// Whether a lane selects all targets, so that the head would take nothing.
-    pub(super) fn select_all(&self) -> bool {
+    pub(super) fn any_selects_all(&self) -> bool {
         self.all.iter().any(|lane| lane.targets.is_none())
     }
 
     /// Each lane's position and targets; `None` for all targets.
     pub(super) fn each(&self) -> impl Iterator<Item = (Position, Option<Vec<u64>>)> {
-        let keys = |lane: &Lane| (lane.targets.as_ref()).map(|all| all.keys().copied().collect());
+        let keys = |lane: &Lane| {
+            lane.targets
+                .as_ref()
+                .map(|all| all.keys().copied().collect())
+        };
         self.all.iter().map(move |lane| (lane.next, keys(lane)))
     }
 
@@ -315,21 +343,21 @@ impl Lanes {
         }
     }
 
-    /// The targets that lanes select by name.
+    /// The targets that are in some lane's explicit list.
     pub(super) fn targets(&self) -> impl Iterator<Item = u64> {
         let named = self.all.iter().flat_map(|lane| &lane.targets);
         named.flat_map(|targets| targets.keys().copied())
     }
 }
 
-/// The log before `end`, for a lane that is not the foremost and so needs a `reader` of its own.
-pub(super) struct Section<'a, S> {
+/// The WAL before `end`, for a lane that is not the foremost and so needs a `reader` of its own.
+pub(super) struct BoundedSource<'a, S> {
     pub(super) source: &'a mut S,
     pub(super) reader: usize,
     pub(super) end: Position,
 }
 
-impl<S: LogSource> LogSource for Section<'_, S> {
+impl<S: LogSource> LogSource for BoundedSource<'_, S> {
     fn next(&mut self, from: Position) -> Next {
         self.next_by(self.reader, from)
     }

@@ -1,19 +1,20 @@
-//! The send queue of one endpoint in one shard: turns log records into requests, handles the
+//! The send queue of one endpoint in one shard: turns WAL records into requests, handles the
 //! responses and advances the cursor.
 //!
 //! The queue is a state machine without I/O or clock. The shard calls `poll`, sends the requests,
-//! and passes each response to `on_result`. Samples that are in no batch stay in the log. A
-//! target's samples go out in log order, one request after the other (see `sender::window`).
+//! and passes each response to `on_result`. Samples that are in no batch stay in the WAL. A
+//! target's samples go out in WAL order, one request after the other (see `sender::window`).
 //!
 //! It has three parts, each of which knows only those after it:
 //!
 //! ```text
-//! log --> reader --records--> batcher --batches--> sender --requests--> receiver
+//! WAL --> reader --records--> batcher --batches--> sender --requests--> receiver
 //! ```
 //!
 //! `lanes` say which records the reader takes, and `fences` which have to wait. A `stream` has the
-//! lanes and batches of one tenant in one range of the log, and `endpoint` runs all streams.
-//! `fronts`, `step` and `pushed_backlog` keep a backlog from running ahead of other queues.
+//! lanes and batches of one tenant in one range of the WAL, and `endpoint` runs all streams.
+//! `watermarks`, `lead_limit` and `pushed_backlog` keep a backlog from running ahead of other
+//! queues.
 //!
 //! A batch is full at `samples_per_send_max` samples or near 4 MB uncompressed. Otherwise it closes
 //! `batch_send_deadline_ms` after its first sample, or after 200 ms if it holds 64 KiB or the rest
@@ -22,19 +23,19 @@
 //! deadline instead. A batch keeps filling until another request is allowed and none of its targets
 //! is in flight.
 //!
-//! A record that is too large for one batch is cut into slices, which may be in flight together.
-//! So may the pushed records in one of their target's `rounds`.
+//! A record that is too large for one batch is cut into slices, which may be in flight together. So
+//! may consecutive pushed records of a target that share no series (see `rounds`).
 
+pub(crate) mod accounts;
 pub(crate) mod batch;
 mod batcher;
-pub(crate) mod books;
 pub(crate) mod causes;
 pub(crate) mod cut;
 pub(crate) mod endpoint;
 mod fences;
-mod fronts;
 mod inbox;
 mod lanes;
+mod lead_limit;
 mod notice;
 pub(crate) mod outgoing;
 pub(crate) mod progress;
@@ -50,9 +51,9 @@ mod routing_reports;
 mod sender;
 mod shard_queue;
 pub(crate) mod stats;
-mod step;
 mod stream;
 pub(crate) mod verdict;
+mod watermarks;
 
 pub use notice::Notice;
 pub use sender::{RefusedSeries, RequestId};
@@ -60,13 +61,15 @@ pub use shard_queue::ShardQueue;
 
 use crate::compress::request::Form;
 use bytes::Bytes;
-use ringscrape_model::settings::Endpoint;
+use ringscrape_model::settings::EndpointConfig;
 use ringscrape_wal::scrape::Position;
 use std::sync::Arc;
 
-/// Stands for all targets among the keys of those that are held back.
+/// A wildcard target key: a fence with this key holds back all targets.
 #[doc(hidden)]
 pub const EVERY_TARGET: u64 = u64::MAX;
+
+pub use crate::compat::queues::QueueOptions;
 
 /// The current time on the monotonic clock and the wall clock.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
@@ -77,16 +80,17 @@ pub struct Now {
     pub unix_ms: i64,
 }
 
-/// A queue's endpoint and starting position in the log.
+/// A queue's endpoint and starting position in the WAL.
+#[doc(hidden)]
 #[derive(Debug, Clone)]
-pub struct QueueOptions {
+pub struct QueueSettings {
     /// The endpoint's settings.
-    pub endpoint: Arc<Endpoint>,
-    /// Everything before this position is acknowledged. A new endpoint starts at the log's end.
+    pub endpoint: Arc<EndpointConfig>,
+    /// Everything before this position is acknowledged. A new endpoint starts at the WAL's end.
     pub low_water: Position,
     /// The end of the latest record ever put in a request.
     pub highest_sent: Position,
-    /// The log position at which this process started writing. No earlier process can have sent the
+    /// The WAL position at which this process started writing. No earlier process can have sent the
     /// records after it.
     pub run_start: Position,
     /// This shard's rate limit for requests that divide a refused request to find the offending
@@ -116,7 +120,7 @@ pub struct Request {
 pub struct Polled {
     /// Whether there is more to read, so that the shard should poll again soon.
     pub more: bool,
-    /// Whether the log was read to its end. If `ShardQueue::is_drained` is also true, everything is
+    /// Whether the WAL was read to its end. If `ShardQueue::is_drained` is also true, everything is
     /// acknowledged.
     pub at_end: bool,
     /// The monotonic time at which to poll again even if no response or record arrives.

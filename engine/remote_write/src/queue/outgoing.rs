@@ -5,18 +5,19 @@ use ringscrape_model::routing::is_tenant_id;
 
 /// A request, and whose samples it has.
 #[derive(Debug)]
-pub struct Outgoing {
+pub struct OutgoingRequest {
     /// The value of the tenant header, if the endpoint has `tenant`.
     pub tenant: Option<Box<str>>,
-    /// Whether its series have failed while others passed, so that a failure says nothing of load.
-    pub fails_alone: bool,
-    /// What is posted.
+    /// Whether its series have failed while other requests succeeded, so that another failure does
+    /// not indicate overload.
+    pub is_isolated_failure: bool,
+    /// The request to send.
     pub request: Request,
 }
 
-impl Outgoing {
-    /// The request as one node gives it to another. With a tenant, the body begins with one byte
-    /// for the id's length, and the id.
+impl OutgoingRequest {
+    /// Encodes the request for forwarding to another node. With a tenant, the body is prefixed with
+    /// one byte for the id's length, and the id.
     pub fn framed(mut self) -> Request {
         if let Some(tenant) = self.tenant {
             debug_assert!(is_tenant_id(&tenant));
@@ -41,7 +42,7 @@ impl Outgoing {
         }
         Self {
             tenant,
-            fails_alone: false,
+            is_isolated_failure: false,
             request,
         }
     }
@@ -67,7 +68,7 @@ mod tests {
                 samples: 0,
                 is_form_known: false,
             };
-            let outgoing = Outgoing::unframed(request, has_tenants);
+            let outgoing = OutgoingRequest::unframed(request, has_tenants);
             assert_eq!(outgoing.tenant.as_deref(), tenant);
             assert_eq!(outgoing.request.body, body);
             assert_eq!(outgoing.framed().body, frame);

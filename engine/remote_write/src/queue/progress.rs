@@ -1,4 +1,4 @@
-//! Estimates an endpoint's backlog from the log's segments and its cursor, and how fast it shrinks.
+//! Estimates an endpoint's backlog from the WAL's segments and its cursor, and how fast it shrinks.
 //!
 //! These are estimates: a segment knows its number of samples, but not their positions or
 //! endpoints.
@@ -13,12 +13,12 @@ const WINDOW_MS: u64 = 30_000;
 const STEP_MS: u64 = 1_000;
 
 /// An endpoint whose lag is below this many milliseconds counts as caught up.
-const LAG_MS_FINE: u64 = 10_000;
+const CAUGHT_UP_LAG_MS: u64 = 10_000;
 
-/// The part of a log that an endpoint has not acknowledged.
+/// The part of a WAL that an endpoint has not acknowledged.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct Left {
-    /// Bytes in the log, including label definitions and other endpoints' records.
+    /// Bytes in the WAL, including label definitions and other endpoints' records.
     pub bytes: u64,
     /// Samples, including those in other endpoints' records.
     pub samples: u64,
@@ -34,7 +34,7 @@ impl Left {
     }
 }
 
-/// Estimates the bytes and samples in the log at or after `low_water`, the position before which
+/// Estimates the bytes and samples in the WAL at or after `low_water`, the position before which
 /// everything is acknowledged.
 pub fn left<'a>(segments: impl Iterator<Item = &'a SegmentInfo>, low_water: Position) -> Left {
     let mut left = Left::default();
@@ -93,11 +93,11 @@ impl Progress {
 
 /// Seconds until the backlog is gone, or `None` if it does not shrink. Returns 0 if the lag is
 /// small.
-pub fn seconds_left(lag_ms: u64, samples_left: u64, samples_fewer_per_s: f64) -> Option<f64> {
+pub fn seconds_left(lag_ms: u64, samples_left: u64, drain_samples_per_s: f64) -> Option<f64> {
     match samples_left {
         0 => Some(0.0),
-        _ if lag_ms < LAG_MS_FINE => Some(0.0),
-        _ if samples_fewer_per_s > 0.0 => Some(samples_left as f64 / samples_fewer_per_s),
+        _ if lag_ms < CAUGHT_UP_LAG_MS => Some(0.0),
+        _ if drain_samples_per_s > 0.0 => Some(samples_left as f64 / drain_samples_per_s),
         _ => None,
     }
 }

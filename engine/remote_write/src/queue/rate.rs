@@ -1,19 +1,20 @@
-//! Enforces an endpoint's `rate_limit`, and the rate of its searches, over all shards.
+//! Enforces an endpoint's `rate_limit`, and the rate of its searches for refused series, over all
+//! shards.
 //!
-//! Each request moves a shared time on by what it costs, and its shard sends nothing more before
+//! Each request advances a shared virtual time by its cost, and its shard sends nothing more before
 //! that time. So the shards take turns, and each can be ahead of the limit by one request.
 
 use ringscrape_model::routing::RateLimit;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 
-/// How much unused time may be made up for.
+/// How much idle time can be saved up for a burst.
 const BURST_US: u64 = 1_000_000;
 
 /// The monotonic time, in microseconds, until which the requests so far have used up the limit.
 #[derive(Debug, Default)]
-pub struct Rate(AtomicU64);
+pub struct RateLimiter(AtomicU64);
 
-impl Rate {
+impl RateLimiter {
     /// Charges a request. Returns the monotonic time from which its shard may send the next.
     pub fn spend(&self, limit: RateLimit, samples: u64, bytes: u64, now_ms: u64) -> u64 {
         let time_us = |amount: u64, per_s| (amount * 1_000_000).checked_div(per_s).unwrap_or(0);
@@ -23,7 +24,7 @@ impl Rate {
         (self.0.fetch_add(cost_us, Relaxed) + cost_us) / 1_000
     }
 
-    /// Charges one of `per_s` requests.
+    /// Charges one request against a limit of `per_s` requests a second.
     pub(super) fn spend_request(&self, per_s: f64, now_ms: u64) {
         let earliest_us = (now_ms * 1_000).saturating_sub(BURST_US);
         self.0.fetch_max(earliest_us, Relaxed);
@@ -31,7 +32,7 @@ impl Rate {
     }
 
     /// The monotonic time from which the next request may be sent.
-    pub(super) fn free_ms(&self) -> u64 {
+    pub(super) fn next_allowed_ms(&self) -> u64 {
         self.0.load(Relaxed) / 1_000
     }
 }
@@ -42,9 +43,10 @@ mod tests {
 
     #[test]
     fn searches_get_their_rate_and_a_second_of_burst() {
-        let (rate, mut sent) = (Rate::default(), 0);
+        let rate = RateLimiter::default();
+        let mut sent = 0;
         for now_ms in 50_000..60_000 {
-            while rate.free_ms() <= now_ms {
+            while rate.next_allowed_ms() <= now_ms {
                 rate.spend_request(100.0, now_ms);
                 sent += 1;
             }
@@ -59,7 +61,8 @@ mod tests {
                 samples_per_s,
                 bytes_per_s,
             };
-            let (rate, mut shards) = (Rate::default(), [(0, 0_u32); 3]);
+            let rate = RateLimiter::default();
+            let mut shards = [(0, 0_u32); 3];
             for now_ms in 50_000..150_000 {
                 for (free_at_ms, requests) in &mut shards {
                     if *free_at_ms <= now_ms {

@@ -1,4 +1,4 @@
-//! Says where in the log a queue goes on reading, which may be within a record.
+//! Says where in the WAL a queue goes on reading, which may be within a record.
 
 use crate::encode::positions;
 use ringscrape_wal::scrape::Position;
@@ -7,13 +7,13 @@ use ringscrape_wal::tail::Entry;
 /// Where reading continues.
 #[derive(Debug, Clone, Copy, Default)]
 pub(super) struct ReadPoint {
-    rest: Rest,
+    rest: UnsentSamples,
     samples_taken: u32,
 }
 
 /// Some samples of a record that are in no request.
 #[derive(Debug, Clone, Copy, Default)]
-pub(super) struct Rest {
+pub(super) struct UnsentSamples {
     pub(super) target: u64,
     pub(super) position: Position,
     pub(super) samples: u32,
@@ -22,9 +22,9 @@ pub(super) struct Rest {
 impl ReadPoint {
     /// The start or end of a record.
     pub(super) fn at(position: Position) -> Self {
-        let rest = Rest {
+        let rest = UnsentSamples {
             position,
-            ..Rest::default()
+            ..UnsentSamples::default()
         };
         Self {
             rest,
@@ -34,7 +34,7 @@ impl ReadPoint {
 
     /// A record of which this many samples are already in batches.
     pub(super) fn within(entry: &Entry, samples_taken: u32) -> Self {
-        let rest = Rest {
+        let rest = UnsentSamples {
             target: entry.scrape.target.key,
             position: entry.position,
             samples: positions(&entry.scrape).saturating_sub(samples_taken),
@@ -58,7 +58,7 @@ impl ReadPoint {
     }
 
     /// What is left of the record, if it has been begun.
-    pub(super) fn rest(self) -> Option<Rest> {
+    pub(super) fn rest(self) -> Option<UnsentSamples> {
         (self.samples_taken > 0).then_some(self.rest)
     }
 }

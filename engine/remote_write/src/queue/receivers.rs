@@ -1,26 +1,26 @@
 //! The table of what is known about the error responses of particular receivers.
 //!
 //! Remote write 1.0 does not say whether a refused request was stored in part. The table saves
-//! requests and names causes. It also has the few 500s that no repeat can mend.
+//! requests and names causes. It also has the few 500s that no retry can fix.
 
 use crate::queue::causes::Cause;
 
 /// What a receiver has done with the valid samples of a request that it refused.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Stored {
+pub(crate) enum StoredPart {
     /// It has rolled the request back.
     Nothing,
     /// It has stored them.
     TheRest,
     /// It has stored all samples, and objects only to their metadata.
     AllSamples,
-    /// It has passed the request on, to a store that may also have been down.
+    /// It has forwarded the request to a backend, which may have refused it or been down.
     Unknown,
 }
 
 /// How a response is recognised.
 #[derive(Debug, Clone, Copy)]
-enum Sign {
+enum Matcher {
     /// This status, with a text that contains one of these.
     Status(u16, &'static [&'static str]),
     /// A 4xx whose text begins with one of these.
@@ -31,47 +31,47 @@ enum Sign {
 
 /// What a response's text says about the number of refused samples.
 #[derive(Debug, Clone, Copy)]
-enum Number {
+enum RefusedCount {
     Absent,
     /// The number before this text counts all of them.
-    All(&'static str),
+    Exact(&'static str),
     /// The number before this text counts those of one server among several.
-    Some(&'static str),
+    Partial(&'static str),
 }
 
 /// One kind of error response.
 #[derive(Debug)]
 pub(crate) struct KnownError {
-    sign: Sign,
-    pub(crate) stored: Stored,
+    matcher: Matcher,
+    pub(crate) stored: StoredPart,
     /// The cause under which the refused samples are counted.
     pub(crate) cause: Cause,
-    number: Number,
+    number: RefusedCount,
 }
 
-const fn stores_the_rest(sign: Sign, cause: Cause, number: Number) -> KnownError {
+const fn stores_the_rest(matcher: Matcher, cause: Cause, number: RefusedCount) -> KnownError {
     KnownError {
-        sign,
-        stored: Stored::TheRest,
+        matcher,
+        stored: StoredPart::TheRest,
         cause,
         number,
     }
 }
 
-const fn refuses(sign: Sign, stored: Stored) -> KnownError {
+const fn refuses(matcher: Matcher, stored: StoredPart) -> KnownError {
     KnownError {
-        sign,
+        matcher,
         stored,
         cause: Cause::Refused,
-        number: Number::Absent,
+        number: RefusedCount::Absent,
     }
 }
 
 /// The first row that matches applies.
-static KNOWN: [KnownError; 11] = [
+static KNOWN_ERRORS: [KnownError; 11] = [
     // Thanos. Source: pkg/receive/writer_errors.go.
     stores_the_rest(
-        Sign::Status(
+        Matcher::Status(
             409,
             &[
                 " samples: ",
@@ -86,29 +86,29 @@ static KNOWN: [KnownError; 11] = [
             ],
         ),
         Cause::Refused,
-        Number::Some(" samples: "),
+        RefusedCount::Partial(" samples: "),
     ),
     // Mimir's limit on active series: a 429, whose `Retry-After` concerns only the new series.
     // Source: pkg/distributor/errors.go.
     stores_the_rest(
-        Sign::Contains(&["err-mimir-max-active-series"]),
+        Matcher::Contains(&["err-mimir-max-active-series"]),
         Cause::SeriesLimit,
-        Number::All(" series were rejected"),
+        RefusedCount::Exact(" series were rejected"),
     ),
     // Mimir's other limits on series, and those of Cortex and Amazon Managed Service for
     // Prometheus. Source: Cortex pkg/ingester/limiter.go.
     stores_the_rest(
-        Sign::Contains(&[
+        Matcher::Contains(&[
             "err-mimir-max-series-per-",
             "per-user series limit",
             "per-metric series limit",
         ]),
         Cause::SeriesLimit,
-        Number::Absent,
+        RefusedCount::Absent,
     ),
     // Mimir's errors about single samples or series. Source: pkg/util/globalerror/user.go.
     stores_the_rest(
-        Sign::Contains(&[
+        Matcher::Contains(&[
             "err-mimir-sample-",
             "err-mimir-too-far-in-",
             "err-mimir-exemplar-",
@@ -124,18 +124,22 @@ static KNOWN: [KnownError; 11] = [
             "err-mimir-not-reducible-native-histogram",
         ]),
         Cause::Refused,
-        Number::Absent,
+        RefusedCount::Absent,
     ),
     // Cortex's ingesters, which name the tenant. Source: pkg/ingester/ingester.go.
-    stores_the_rest(Sign::Begins(&["user="]), Cause::Refused, Number::Absent),
     stores_the_rest(
-        Sign::Contains(&["Code(400) desc = user="]),
+        Matcher::Begins(&["user="]),
         Cause::Refused,
-        Number::Absent,
+        RefusedCount::Absent,
+    ),
+    stores_the_rest(
+        Matcher::Contains(&["Code(400) desc = user="]),
+        Cause::Refused,
+        RefusedCount::Absent,
     ),
     // Cortex's checks of single series. Source: pkg/util/validation/errors.go.
     stores_the_rest(
-        Sign::Begins(&[
+        Matcher::Begins(&[
             "label name too long: \"",
             "label name too long for metric",
             "label value too long for metric",
@@ -157,46 +161,51 @@ static KNOWN: [KnownError; 11] = [
             "timestamp too new: ",
         ]),
         Cause::Refused,
-        Number::Absent,
+        RefusedCount::Absent,
     ),
     // Cortex checks metadata after the series, and names only the first error. Source:
     // pkg/distributor/distributor.go, `Push`.
     refuses(
-        Sign::Begins(&["metadata '", "metadata missing metric name"]),
-        Stored::AllSamples,
+        Matcher::Begins(&["metadata '", "metadata missing metric name"]),
+        StoredPart::AllSamples,
     ),
     // The OpenTelemetry Collector. Source: consumer/consumererror/permanent.go.
-    refuses(Sign::Status(500, &["Permanent error"]), Stored::Unknown),
+    refuses(
+        Matcher::Status(500, &["Permanent error"]),
+        StoredPart::Unknown,
+    ),
     // Prometheus without the feature. Source: storage/interface.go.
     refuses(
-        Sign::Status(500, &["native histograms are disabled"]),
-        Stored::Nothing,
+        Matcher::Status(500, &["native histograms are disabled"]),
+        StoredPart::Nothing,
     ),
     // Prometheus with remote write 1.0. Source: storage/remote/write_handler.go.
     KnownError {
-        sign: Sign::Begins(&[
+        matcher: Matcher::Begins(&[
             "out of order sample",
             "duplicate sample for timestamp",
             "too old sample",
             "out of bounds",
         ]),
-        stored: Stored::Nothing,
+        stored: StoredPart::Nothing,
         cause: Cause::OutOfOrder,
-        number: Number::Absent,
+        number: RefusedCount::Absent,
     },
 ];
 
 /// Looks up a response by its status code and text.
 pub(crate) fn known_error(code: u16, text: &str) -> Option<&'static KnownError> {
     let has_any = |parts: &[&str]| parts.iter().any(|part| text.contains(part));
-    let matches = |row: &&KnownError| match row.sign {
-        Sign::Status(status, parts) => code == status && has_any(parts),
+    let matches = |row: &&KnownError| match row.matcher {
+        Matcher::Status(status, parts) => code == status && has_any(parts),
         _ if code / 100 != 4 => false,
         // Cortex also names the tenant in a 429 that refuses the whole request.
-        Sign::Begins(starts) => code != 429 && starts.iter().any(|start| text.starts_with(start)),
-        Sign::Contains(parts) => has_any(parts),
+        Matcher::Begins(starts) => {
+            code != 429 && starts.iter().any(|start| text.starts_with(start))
+        }
+        Matcher::Contains(parts) => has_any(parts),
     };
-    KNOWN.iter().find(matches)
+    KNOWN_ERRORS.iter().find(matches)
 }
 
 /// Whether an HA tracker has discarded the request, because it has elected another replica.
@@ -213,7 +222,7 @@ pub(crate) fn is_about_exemplar(text: &str) -> bool {
 
 impl KnownError {
     /// The least number of samples that were refused according to `text`, and whether it is exact.
-    pub(crate) fn refused(&self, text: &str) -> (u32, bool) {
+    pub(crate) fn refused_samples(&self, text: &str) -> (u32, bool) {
         let before = |mark: &str| {
             let numbers = text.match_indices(mark).map(|(at, _)| &text[..at]);
             numbers
@@ -222,9 +231,9 @@ impl KnownError {
                 .filter(|number| *number > 0)
         };
         match self.number {
-            Number::Absent => (1, false),
-            Number::All(mark) => before(mark).map_or((1, false), |number| (number, true)),
-            Number::Some(mark) => (before(mark).unwrap_or(1), false),
+            RefusedCount::Absent => (1, false),
+            RefusedCount::Exact(mark) => before(mark).map_or((1, false), |number| (number, true)),
+            RefusedCount::Partial(mark) => (before(mark).unwrap_or(1), false),
         }
     }
 }

@@ -10,9 +10,9 @@ use crate::compress::request::Compressor;
 use crate::encode::replica::Replica;
 use ahash::AHashMap;
 
-/// Splits a payload so that each part has one replica. `replicas` has those of the targets that
-/// have any.
-pub(crate) fn separate(
+/// Splits a payload so that each part has one HA replica. `replicas` maps target keys to their
+/// replica, and omits targets without one.
+pub(crate) fn split_by_replica(
     payload: Payload,
     replicas: &AHashMap<u64, Replica>,
     compressor: &mut Compressor,
@@ -25,20 +25,20 @@ pub(crate) fn separate(
     kinds.sort_unstable();
     kinds.dedup();
     match kinds[..] {
-        [Replica::Several] => separate_series(payload, compressor),
+        [Replica::Several] => split_series_by_replica(payload, compressor),
         [] | [_] => vec![payload],
         _ => {
             let middle = kinds[kinds.len() / 2];
-            let halves = payload.split_slices(compressor, |one| of_target(one.target) < middle);
+            let halves = payload.split_slices(compressor, |slice| of_target(slice.target) < middle);
             let halves = halves.into_iter().flatten();
-            Vec::from_iter(halves.flat_map(|half| separate(half, replicas, compressor)))
+            Vec::from_iter(halves.flat_map(|half| split_by_replica(half, replicas, compressor)))
         }
     }
 }
 
-fn separate_series(payload: Payload, compressor: &mut Compressor) -> Vec<Payload> {
+fn split_series_by_replica(payload: Payload, compressor: &mut Compressor) -> Vec<Payload> {
     let mut kinds = Vec::new();
-    payload.each_labels(|labels| kinds.push(Replica::of_series(labels)));
+    payload.for_each_labels(|labels| kinds.push(Replica::of_series(labels)));
     kinds.sort_unstable();
     kinds.dedup();
     if kinds.len() < 2 {
@@ -47,5 +47,5 @@ fn separate_series(payload: Payload, compressor: &mut Compressor) -> Vec<Payload
     let middle = kinds[kinds.len() / 2];
     let halves = payload.split(compressor, |_, labels| Replica::of_series(labels) < middle);
     let halves = halves.into_iter().flatten();
-    Vec::from_iter(halves.flat_map(|half| separate_series(half, compressor)))
+    Vec::from_iter(halves.flat_map(|half| split_series_by_replica(half, compressor)))
 }

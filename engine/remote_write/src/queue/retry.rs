@@ -5,7 +5,7 @@
 //! valid samples.
 
 use crate::compress::request::{Form, Message};
-use crate::queue::receivers::{Stored, is_deduplicated, known_error};
+use crate::queue::receivers::{StoredPart, is_deduplicated, known_error};
 use std::time::UNIX_EPOCH;
 
 pub use ringscrape_base::backoff::Backoff;
@@ -68,7 +68,7 @@ impl SendResult {
     }
 
     /// Whether the receiver has read a request in this `form` as an empty 1.0 message.
-    pub(crate) fn has_ignored(&self, form: Form) -> bool {
+    pub(crate) fn has_ignored_body(&self, form: Form) -> bool {
         matches!(self.status(), Some(200..=299))
             && form.message == Message::V2
             && self.written().is_none()
@@ -76,7 +76,7 @@ impl SendResult {
     }
 
     /// Whether the request has failed in a way that leaves open if it was stored.
-    pub(crate) fn is_unclear(&self) -> bool {
+    pub(crate) fn is_ambiguous(&self) -> bool {
         match self {
             Self::Status { code, .. } => matches!(code, 408 | 425 | 500..),
             Self::TimedOut | Self::Failed(_) => true,
@@ -130,7 +130,8 @@ pub enum Action {
     RateLimited,
 }
 
-/// The least time that queues wait for each other after an error, such as one of the configuration.
+/// The least time that queues wait for each other's watermarks, so that a queue can recover from an
+/// error such as wrong credentials.
 pub const CONFIG_FAULT_PAUSE_MS: u64 = 30_000;
 /// Upper limit on `Retry-After`, so that a mistyped value cannot stop sending for a day.
 pub const RETRY_AFTER_MS_MAX: u64 = 10 * 60_000;
@@ -154,7 +155,7 @@ pub fn decide(result: &SendResult, retry_on_http_429: bool) -> Action {
     };
     let stored_the_rest = || {
         let stored = known_error(*code, reason).map(|known| known.stored);
-        matches!(stored, Some(Stored::TheRest | Stored::AllSamples))
+        matches!(stored, Some(StoredPart::TheRest | StoredPart::AllSamples))
     };
     match code {
         200..=299 => Action::Done,
@@ -167,7 +168,9 @@ pub fn decide(result: &SendResult, retry_on_http_429: bool) -> Action {
         // The address, the credentials or the protocol is wrong, not the samples. Redirects that
         // are safe to follow have already been followed.
         300..=399 | 401..=405 | 407 | 410 | 411 | 415 | 421 | 426 | 431 => Action::ConfigFault,
-        400..=499 if stored_the_rest() || written.is_some_and(|it| it.samples_up_to(1) > 0) => {
+        400..=499
+            if stored_the_rest() || written.is_some_and(|written| written.samples_up_to(1) > 0) =>
+        {
             Action::PartlyStored
         }
         400 | 422 if is_out_of_order(reason) => Action::OutOfOrder,

@@ -1,11 +1,12 @@
 //! Finds the pushed records that may be in flight together.
 //!
-//! A sender divides each scrape among its requests, so most batches share a target with the one
-//! before. A *round* is a run of a target's records in which no series comes twice. They need no
-//! order, like the parts of one record. A scraped record is a round of its own.
+//! A remote write client divides each scrape among its requests, so most batches share a target
+//! with the previous batch. A *round* is a run of a target's records in which no series occurs
+//! twice. Its records can be sent in any order, like the parts of one record. A scraped record is a
+//! round of its own.
 
 use crate::encode::derive::Deriver;
-use crate::encode::generations::Generations;
+use crate::encode::generations::GenerationalCache;
 use crate::encode::labels::SeriesLabels;
 use ahash::{AHashMap, AHashSet};
 use ringscrape_wal::definition::{Block, Id, Route};
@@ -14,13 +15,13 @@ use ringscrape_wal::tail::Entry;
 use std::sync::{Arc, Weak};
 use xxhash_rust::xxh3::xxh3_64;
 
-/// All rounds end when they have this many series together.
+/// When all rounds together have this many series, they are ended to bound memory.
 const SERIES_MAX: usize = 400_000;
 const HASHES_BYTES_MAX: usize = 32 << 20;
 /// An estimate of a cached block's memory besides its hashes.
 const BLOCK_BYTES: usize = 96;
 
-/// It can be short, because two series with the same hash only end a round early.
+/// The hash can be short, because a collision only ends a round early.
 type SeriesHash = u32;
 
 /// The hash of the series that write relabelling drops, and of no other.
@@ -29,11 +30,11 @@ const DROPPED: SeriesHash = 0;
 /// The hashes of pushed blocks' labels as they are sent. A series can be in several blocks, and
 /// write relabelling can make one series of several.
 #[derive(Debug)]
-pub(super) struct SeriesHashes(Generations<Id, (Weak<Block>, Arc<[SeriesHash]>)>);
+pub(super) struct SeriesHashes(GenerationalCache<Id, (Weak<Block>, Arc<[SeriesHash]>)>);
 
 impl SeriesHashes {
     pub(super) fn new() -> Self {
-        Self(Generations::new(HASHES_BYTES_MAX))
+        Self(GenerationalCache::new(HASHES_BYTES_MAX))
     }
 
     /// The series of a record that write relabelling keeps.
@@ -64,10 +65,8 @@ impl SeriesHashes {
         }
         let target = deriver.shared_target(&scrape.target);
         let relabelled = deriver.relabelled(block, &target);
-        let (labels, mut sent) = (
-            relabelled.as_ref().unwrap_or(block).labels.peek(),
-            Vec::new(),
-        );
+        let labels = relabelled.as_ref().unwrap_or(block).labels.peek();
+        let mut sent = Vec::new();
         let hash = |index| {
             sent.clear();
             labels.put(index, &target.labels, &mut sent);
@@ -78,7 +77,8 @@ impl SeriesHashes {
         };
         let hashes: Arc<[SeriesHash]> = (0..labels.count()).map(hash).collect();
         let cached = (Arc::downgrade(block), hashes.clone());
-        (self.0).insert(block.id, cached, BLOCK_BYTES + size_of_val(&*hashes));
+        self.0
+            .insert(block.id, cached, BLOCK_BYTES + size_of_val(&*hashes));
         hashes
     }
 
@@ -119,10 +119,10 @@ pub(super) struct Rounds {
 }
 
 impl Rounds {
-    /// The position of the first record in the round of this one, which is its target's next or
-    /// latest.
+    /// Returns the position of the first record in `entry`'s round. `entry` must be its target's
+    /// next record, or the same as in the previous call.
     #[inline]
-    pub(super) fn of(
+    pub(super) fn round_of(
         &mut self,
         entry: &Entry,
         series: impl FnOnce() -> Vec<SeriesHash>,

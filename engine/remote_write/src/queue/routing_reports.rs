@@ -37,7 +37,7 @@ impl Unroutable {
 
 /// In which order an endpoint with `fresh_first` sends.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Order {
+pub enum SendOrder {
     /// There is no backlog, or it has not been judged yet.
     OldestFirst,
     /// A restart has found a backlog, whose age is not known yet.
@@ -79,33 +79,33 @@ pub enum Event {
 /// How far a tenant has got.
 #[derive(Debug, Clone)]
 pub struct TenantStats {
-    /// As in the header.
+    /// The tenant id, as sent in the header.
     pub id: String,
     /// The age of its oldest unacknowledged sample.
     pub lag_ms: u64,
     /// The latest response to its samples.
-    pub answer: Option<LastAnswer>,
+    pub response: Option<LastAnswer>,
 }
 
-/// What `QueueStats`, which is released, has no fields for.
+/// The stats that do not fit into `QueueStats`, whose fields are fixed by the public API.
 #[derive(Debug, Clone, Default)]
 pub struct RoutingStats {
     /// With `tenant`, the number of tenants in the whole process.
     pub tenants: usize,
-    /// Those of this shard that fail, hang or are behind.
+    /// This shard's tenants that fail, hang or are behind.
     pub late_tenants: Vec<TenantStats>,
     /// The dropped samples, indexed by `Unroutable`.
     pub unroutable: [u64; Unroutable::ALL.len()],
     /// Set with `fresh_first`.
-    pub order: Option<Order>,
+    pub order: Option<SendOrder>,
     /// The samples that an HA tracker has acknowledged and discarded.
     pub deduplicated: u64,
-    /// The samples that could not form a point of OTLP with the others of their family.
+    /// The samples that could not be combined with the rest of their family into one OTLP point.
     pub sent_as_plain: u64,
     /// Whether the receiver has refused a sample as out of order or too old.
-    pub has_come_too_late: bool,
+    pub has_late_refusal: bool,
     /// The dropped samples by their exact causes.
     pub dropped: super::causes::Dropped,
-    /// See `Tally`.
-    pub tally: super::causes::Tally,
+    /// The counters for `SampleAccounts`.
+    pub accounting: super::causes::AccountCounters,
 }

@@ -20,11 +20,11 @@ pub enum DropCause {
     TooOld = 4,
     /// Dropped by `write_relabel_configs`.
     Relabelled = 5,
-    /// The log record is malformed: its samples do not match its list of series.
+    /// The WAL record is malformed: its samples do not match its list of series.
     Malformed = 6,
     /// The receiver accepted the request but reported that it did not write all samples.
     NotWritten = 7,
-    /// Deleted from the log because the endpoint's backlog exceeded `max_disk_usage`.
+    /// Deleted from the WAL because the endpoint's backlog exceeded `max_disk_usage`.
     DiskUsage = 8,
     /// Refused as older than the series' latest sample at the receiver.
     OutOfOrder = 9,
@@ -145,7 +145,7 @@ pub struct QueueStats {
 
     /// Gauge: series that the receiver has refused alone, and not accepted since.
     pub series_refused: u64,
-    /// Gauge: samples read from the log and not acknowledged.
+    /// Gauge: samples read from the WAL and not acknowledged.
     pub samples_pending: u64,
     /// Gauge: requests in flight.
     pub requests_in_flight: u32,

@@ -1,6 +1,6 @@
-//! The table that leads from a response to what the sender does with the request.
+//! Classifies responses by what the sender has to do with the request.
 
-use super::receivers::{Stored, known_error};
+use super::receivers::{StoredPart, known_error};
 use super::retry::{Action, SendResult, decide};
 
 /// What a response says about its request.
@@ -8,17 +8,18 @@ use super::retry::{Action, SendResult, decide};
 pub(crate) enum Verdict {
     /// The receiver has stored all valid samples.
     Done,
-    /// The receiver cannot be reached. The request is repeated after a pause.
+    /// The receiver cannot be reached. The request is retried after a pause.
     Down,
-    /// The receiver is overloaded, which says nothing about a series. The request is repeated after
-    /// a pause, and no younger one takes its turn.
+    /// The receiver is overloaded, which says nothing about a series. The request is retried after
+    /// a pause, and younger requests wait for it.
     Busy,
     /// The address or the credentials are wrong, perhaps only for some targets. The request is
-    /// divided, and repeated after a pause.
+    /// divided, and retried after a pause.
     Blocked,
-    /// Like `Blocked`, but a firewall may dislike one sample, so it can turn into a refusal.
+    /// Like `Blocked`, but a firewall may be objecting to one sample, so it can turn into a
+    /// refusal.
     Forbidden,
-    /// The receiver dislikes some samples. The request is divided, and a small part is dropped.
+    /// The receiver refuses some samples. The request is divided, and a small part is dropped.
     Refused,
 }
 
@@ -36,15 +37,15 @@ impl Verdict {
     }
 }
 
-/// Whether the receiver has certainly looked at the samples: it has stored them, or says in
-/// Prometheus' words what is wrong with them.
-pub(crate) fn is_judgement(result: &SendResult) -> bool {
+/// Whether the receiver has certainly examined the samples: it has stored them, or refused them
+/// with one of Prometheus' error texts.
+pub(crate) fn has_examined_samples(result: &SendResult) -> bool {
     let known = known_error(result.status().unwrap_or(0), result.text());
     match Verdict::of(result) {
         Verdict::Done => true,
         Verdict::Refused => {
             decide(result, true) == Action::OutOfOrder
-                || known.is_some_and(|row| row.stored == Stored::Nothing)
+                || known.is_some_and(|row| row.stored == StoredPart::Nothing)
         }
         _ => false,
     }

@@ -1,11 +1,12 @@
 //! Holds the records that a queue has read ahead in a backlog, grouped by target, so that a series'
 //! samples of several scrapes can be sent under one copy of its labels.
 //!
-//! Of a record in a file only its outline waits here. Its series and values are read when the group
-//! leaves, so the memory needed grows with the number of scrapes and not with their size.
+//! For a record in a file, only its `Outline` (a summary without series and values) is kept here.
+//! The rest is read when its group is sent, so the memory needed grows with the number of scrapes
+//! and not with their size.
 //!
-//! Groups leave in the order of their first records. So each target's records stay in order, and no
-//! record here is older than the first group.
+//! Groups are sent in the order of their first records. So each target's records stay in order, and
+//! no record here is older than the first group.
 
 use super::source::{LogSource, Next};
 use ahash::AHashMap;
@@ -20,9 +21,9 @@ use std::sync::Arc;
 const BYTES_MAX: usize = 16 << 20;
 /// The memory of a record besides its values and labels.
 const RECORD_BYTES: usize = 256;
-/// The size in the log of the records that are read ahead. They are read a second time, which
+/// The size in the WAL of the records that are read ahead. They are read a second time, which
 /// should be from the page cache, and after a restart they may be sent again.
-const LOG_BYTES_MAX: u64 = 16 << 20;
+const WAL_BYTES_MAX: u64 = 16 << 20;
 /// How far one target may get ahead of another. A receiver refuses samples that are much older than
 /// the newest that it has of any series; in Prometheus, by an hour.
 const SPAN_MS_MAX: i64 = 5 * 60_000;
@@ -35,7 +36,7 @@ struct Record {
     /// `None` until it has been read.
     scrape: Option<Arc<Scrape>>,
     /// How many of its samples are in batches, if it is too large for one.
-    taken: u32,
+    samples_taken: u32,
 }
 
 /// Consecutive records of one target. If there are several, they can be merged.
@@ -44,13 +45,13 @@ struct Group {
     target: u64,
     records: VecDeque<Record>,
     /// No record of this or a later group is before this position.
-    since: Position,
-    /// `ReadAhead::log_bytes` before its first record.
-    log_bytes: u64,
+    oldest_position: Position,
+    /// The value of `ReadAhead::wal_bytes` before the group's first record was added.
+    wal_bytes: u64,
     samples: u64,
     /// The blocks that its records keep alive.
     blocks: Vec<Id>,
-    /// The memory of its records as they came, without the blocks.
+    /// The memory of its records when they were added, without the blocks.
     bytes: usize,
     /// Whether no more records are added.
     is_closed: bool,
@@ -58,8 +59,8 @@ struct Group {
 
 /// A block that groups keep alive.
 #[derive(Debug)]
-struct KeptBlock {
-    /// How often it is in `Group::blocks`.
+struct BlockUse {
+    /// The number of groups' entries for it in `Group::blocks`.
     uses: usize,
     /// The number of the group that has listed it last.
     group: Option<usize>,
@@ -70,16 +71,17 @@ struct KeptBlock {
 #[derive(Debug, Default)]
 pub(crate) struct ReadAhead {
     groups: VecDeque<Group>,
-    /// The number of groups that have left, which is the number of the first one.
-    left: usize,
+    /// The number of groups that have been removed, which is also the serial number of the first
+    /// one.
+    removed_groups: usize,
     /// The number of each target's latest group, by target key.
-    latest: AHashMap<u64, usize>,
-    blocks: AHashMap<Id, KeptBlock>,
+    latest_groups: AHashMap<u64, usize>,
+    blocks: AHashMap<Id, BlockUse>,
     bytes: usize,
-    /// The size in the log of all records so far.
-    log_bytes: u64,
+    /// The size in the WAL of all records so far.
+    wal_bytes: u64,
     newest_ms: i64,
-    /// Whether the log may keep files and caches for reading outlined records.
+    /// Whether the WAL reader may still hold files and caches from reading outlined records.
     has_read_outlined: bool,
 }
 
@@ -93,8 +95,8 @@ impl ReadAhead {
     }
 
     /// No record here is before this position.
-    pub(crate) fn since(&self) -> Option<Position> {
-        self.groups.front().map(|group| group.since)
+    pub(crate) fn oldest_position(&self) -> Option<Position> {
+        self.groups.front().map(|group| group.oldest_position)
     }
 
     /// The time of the first group's first record.
@@ -103,7 +105,7 @@ impl ReadAhead {
     }
 
     /// The records of the first group, as far as they have been read.
-    pub(crate) fn first(&self) -> Vec<Entry> {
+    pub(crate) fn first_group(&self) -> Vec<Entry> {
         let records = self.groups.iter().take(1).flat_map(|group| &group.records);
         Vec::from_iter(records.map_while(|record| {
             Some(Entry {
@@ -115,29 +117,33 @@ impl ReadAhead {
     }
 
     /// How many samples of the first record are in batches.
-    pub(crate) fn first_taken(&self) -> u32 {
+    pub(crate) fn first_samples_taken(&self) -> u32 {
         let first = self.groups.front().and_then(|group| group.records.front());
-        first.map_or(0, |record| record.taken)
+        first.map_or(0, |record| record.samples_taken)
     }
 
-    pub(crate) fn set_first_taken(&mut self, taken: u32) {
-        if let Some(first) = (self.groups.front_mut()).and_then(|group| group.records.front_mut()) {
-            first.taken = taken;
+    pub(crate) fn set_first_samples_taken(&mut self, taken: u32) {
+        if let Some(first) = self
+            .groups
+            .front_mut()
+            .and_then(|group| group.records.front_mut())
+        {
+            first.samples_taken = taken;
         }
     }
 
-    /// Whether the first group should leave before more is read.
+    /// Whether the first group should be sent before more is read.
     pub(crate) fn is_due(&self) -> bool {
         let is_far = |oldest_ms: i64| self.newest_ms.saturating_sub(oldest_ms) >= SPAN_MS_MAX;
         self.groups.front().is_some_and(|group| {
             group.is_closed
-                || self.log_bytes - group.log_bytes >= LOG_BYTES_MAX
+                || self.wal_bytes - group.wal_bytes >= WAL_BYTES_MAX
                 || self.bytes >= BYTES_MAX
                 || self.oldest_ms().is_some_and(is_far)
         })
     }
 
-    /// Adds the log's next record, with its scrape if that has been read. A group has at most
+    /// Adds the WAL's next record, with its scrape if that has been read. A group has at most
     /// `samples_max` samples, unless it has only one record. `exemplars` says if they are sent.
     pub(crate) fn push(
         &mut self,
@@ -149,45 +155,51 @@ impl ReadAhead {
         let record = Record {
             outline,
             scrape,
-            taken: 0,
+            samples_taken: 0,
         };
         self.push_record(record, samples_max, exemplars);
     }
 
     fn push_record(&mut self, record: Record, samples_max: u32, exemplars: bool) {
-        let (outline, scrape) = (&record.outline, &record.scrape);
-        let (target, can_merge) = (outline.target.key, is_mergeable(outline, exemplars));
+        let outline = &record.outline;
+        let scrape = &record.scrape;
+        let target = outline.target.key;
+        let can_merge = is_mergeable(outline, exemplars);
         let samples = u64::from(outline.samples);
-        let has_room = |group: &Group| group.samples + samples <= samples_max.into();
-        let latest = self.latest.get(&target).copied().filter(|latest| {
-            let group = &mut self.groups[latest - self.left];
-            let is_next =
-                (group.records.back()).is_some_and(|last| follows(&last.outline, outline));
-            let is_near = (group.records.front()).is_some_and(|first| {
+        let has_capacity = |group: &Group| group.samples + samples <= samples_max.into();
+        let latest = self.latest_groups.get(&target).copied().filter(|latest| {
+            let group = &mut self.groups[latest - self.removed_groups];
+            let is_next = group
+                .records
+                .back()
+                .is_some_and(|last| can_follow(&last.outline, outline));
+            let is_near = group.records.front().is_some_and(|first| {
                 outline
                     .timestamp_ms
                     .saturating_sub(first.outline.timestamp_ms)
                     <= SPAN_MS_MAX
             });
-            group.is_closed |= !(can_merge && is_next && is_near && has_room(group));
+            group.is_closed |= !(can_merge && is_next && is_near && has_capacity(group));
             !group.is_closed
         });
         let number = latest.unwrap_or_else(|| self.begin_group(target, outline.position));
-        let bytes = (scrape.as_ref()).map_or(RECORD_BYTES, |scrape| self.keep(scrape, number));
+        let bytes = scrape
+            .as_ref()
+            .map_or(RECORD_BYTES, |scrape| self.count_blocks(scrape, number));
         self.bytes += bytes;
-        self.log_bytes += u64::from(outline.end.offset.saturating_sub(outline.position.offset));
+        self.wal_bytes += u64::from(outline.end.offset.saturating_sub(outline.position.offset));
         self.newest_ms = outline.timestamp_ms;
-        let group = &mut self.groups[number - self.left];
+        let group = &mut self.groups[number - self.removed_groups];
         group.bytes += bytes;
         group.samples += samples;
         group.records.push_back(record);
-        group.is_closed = !can_merge || group.records.len() >= RECORDS_MAX || !has_room(group);
+        group.is_closed = !can_merge || group.records.len() >= RECORDS_MAX || !has_capacity(group);
     }
 
     /// Counts the blocks that the next scrape of group `number` keeps alive. Returns the scrape's
     /// memory without them.
-    fn keep(&mut self, scrape: &Scrape, number: usize) -> usize {
-        let group = &mut self.groups[number - self.left];
+    fn count_blocks(&mut self, scrape: &Scrape, number: usize) -> usize {
+        let group = &mut self.groups[number - self.removed_groups];
         let last = group.records.back().and_then(|last| last.scrape.as_ref());
         let runs = match last.is_some_and(|last| last.layout.id == scrape.layout.id) {
             true => &[],
@@ -197,7 +209,7 @@ impl ReadAhead {
             let kept = self.blocks.entry(block.id).or_insert_with(|| {
                 let bytes = block.labels.memory_bytes();
                 self.bytes += bytes;
-                KeptBlock {
+                BlockUse {
                     uses: 0,
                     group: None,
                     bytes,
@@ -212,14 +224,14 @@ impl ReadAhead {
     }
 
     /// Adds an empty group, and returns its number.
-    fn begin_group(&mut self, target: u64, since: Position) -> usize {
-        let number = self.left + self.groups.len();
-        self.latest.insert(target, number);
+    fn begin_group(&mut self, target: u64, oldest_position: Position) -> usize {
+        let number = self.removed_groups + self.groups.len();
+        self.latest_groups.insert(target, number);
         self.groups.push_back(Group {
             target,
             records: VecDeque::new(),
-            since,
-            log_bytes: self.log_bytes,
+            oldest_position,
+            wal_bytes: self.wal_bytes,
             samples: 0,
             blocks: Vec::new(),
             bytes: 0,
@@ -231,20 +243,24 @@ impl ReadAhead {
     /// Reads those records of the first group that are only outlined. Returns false if some cannot
     /// be read yet.
     ///
-    /// Records that are damaged or have been deleted are removed, and the log counts them. This may
+    /// Records that are damaged or have been deleted are removed, and the WAL counts them. This may
     /// leave the group empty.
     pub(crate) fn read_first(&mut self, source: &mut impl LogSource) -> bool {
         let Some(group) = self.groups.front_mut() else {
             return true;
         };
-        let (is_grouped, mut is_pending) = (group.records.len() > 1, false);
-        if (group.records.get(1)).is_some_and(|second| second.scrape.is_none())
+        let is_grouped = group.records.len() > 1;
+        let mut is_pending = false;
+        if group
+            .records
+            .get(1)
+            .is_some_and(|second| second.scrape.is_none())
             && let first = &mut group.records[0]
             && first.scrape.is_some()
-            && first.taken == 0
+            && first.samples_taken == 0
         {
-            // It has begun the backlog, and was read whole. Its series are merged with those of the
-            // others only if they come from the same reader.
+            // The first record started the backlog and was read in full. Read it again, because its
+            // series only merge with the others' if they come from the same reader.
             self.has_read_outlined = true;
             match source.read_outlined(&first.outline, true) {
                 Some(Next::Record(read)) => first.scrape = Some(read.scrape),
@@ -287,10 +303,10 @@ impl ReadAhead {
         let Some(group) = self.groups.pop_front_if(|group| group.records.is_empty()) else {
             return;
         };
-        if self.latest.get(&group.target) == Some(&self.left) {
-            self.latest.remove(&group.target);
+        if self.latest_groups.get(&group.target) == Some(&self.removed_groups) {
+            self.latest_groups.remove(&group.target);
         }
-        self.left += 1;
+        self.removed_groups += 1;
         self.bytes -= group.bytes;
         for id in group.blocks {
             if let Some(kept) = self.blocks.get_mut(&id) {
@@ -315,7 +331,7 @@ impl ReadAhead {
     }
 
     /// Frees what `source` keeps for reading groups. Call it when the backlog has ended.
-    pub(crate) fn end(&mut self, source: &mut impl LogSource) {
+    pub(crate) fn release_reader(&mut self, source: &mut impl LogSource) {
         if std::mem::take(&mut self.has_read_outlined) {
             source.close_outlined();
         }
@@ -323,13 +339,16 @@ impl ReadAhead {
 
     /// Removes the records before `until`, and returns each with the number of its samples that
     /// are in batches.
-    pub(crate) fn lose(
+    pub(crate) fn remove_before(
         &mut self,
         until: Position,
         samples_max: u32,
         exemplars: bool,
     ) -> Vec<(Outline, u32)> {
-        if self.since().is_none_or(|since| since >= until) {
+        if self
+            .oldest_position()
+            .is_none_or(|oldest_position| oldest_position >= until)
+        {
             return Vec::new();
         }
         let groups = std::mem::take(&mut self.groups).into_iter();
@@ -343,7 +362,7 @@ impl ReadAhead {
         }
         Vec::from_iter(
             lost.into_iter()
-                .map(|record| (record.outline, record.taken)),
+                .map(|record| (record.outline, record.samples_taken)),
         )
     }
 }
@@ -355,7 +374,7 @@ pub(crate) fn is_mergeable(record: &Outline, exemplars: bool) -> bool {
 
 /// Whether `next` is a later scrape of the same target for the same endpoints. A group stays within
 /// one segment, so that it is read from one file.
-fn follows(last: &Outline, next: &Outline) -> bool {
+fn can_follow(last: &Outline, next: &Outline) -> bool {
     last.position.segment == next.position.segment
         && (last.target.id == next.target.id || last.target.labels == next.target.labels)
         && last.route.endpoints == next.route.endpoints

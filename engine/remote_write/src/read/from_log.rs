@@ -1,4 +1,4 @@
-//! Reads an endpoint's records from one shard's log, from memory if possible and otherwise from the
+//! Reads an endpoint's records from one shard's WAL, from memory if possible and otherwise from the
 //! segment files.
 //!
 //! **Runs on**: the shard's thread. Its storage does not block there: what is not in memory yet is
@@ -20,29 +20,30 @@ use std::sync::Arc;
 /// Approximate size of each endpoint's cache of what records in files refer to: definitions (such
 /// as series labels) and keyframes (scrapes that later ones are delta-encoded against).
 const CACHE_BYTES: usize = 16 << 20;
-/// It takes at most this part of the reader's memory, because what is derived from it takes more.
-const CACHE_ONE_IN: usize = 16;
+/// The cache takes at most one part in this many of the reader's memory, because the data derived
+/// from it takes more.
+const CACHE_MEMORY_DIVISOR: usize = 16;
 const CACHE_BYTES_MIN: usize = 2 << 20;
 /// The cache for records that are read target by target. It only has to hold the labels of one
 /// target, and those that many share.
 const GROUPED_CACHE_BYTES: usize = 4 << 20;
 /// How many bytes of an unreadable segment to skip before trying to read again.
-const PASSED_OVER_BYTES: u32 = 256 << 10;
+const SKIP_BYTES: u32 = 256 << 10;
 
-/// One endpoint's state for reading one shard's log, kept between polls.
+/// One endpoint's state for reading one shard's WAL, kept between polls.
 #[derive(Debug)]
 pub struct EndpointReader {
     /// The endpoint's current identity, followed by its former ones.
     identities: Vec<Box<str>>,
-    /// Records before this position are sent to the endpoint even if they were logged for other
+    /// Records before this position are sent to the endpoint even if they were written for other
     /// endpoints.
     all_until: Position,
     files: LogReader,
     /// The readers of `LogSource::read_outlined`: for single records, and for grouped ones.
-    outlined: [LogReader; 2],
+    outline_readers: [LogReader; 2],
     /// Whether the reader is reading segment files, because the records it needs are no longer
     /// among the recent ones kept in memory.
-    behind: bool,
+    is_behind: bool,
     has_caught_up: bool,
     awaits_disk: bool,
     /// The ID of the most recently checked `Route` (the set of endpoints that a record is for), and
@@ -52,39 +53,47 @@ pub struct EndpointReader {
     error: Option<ReadError>,
     /// The segment and position of the last failed read. Cleared once reading gets past it.
     stuck_at: Option<(u64, Position)>,
-    /// The same for an outlined record. Reading goes on beyond that, which says nothing about it.
+    /// The same for an outlined record. It is tracked separately, because successful reads beyond
+    /// that record do not show that it is readable.
     outline_stuck_at: Option<(u64, Position)>,
-    /// The record that `read_outlined` has just left to an ordinary read.
+    /// The record for which `read_outlined` has just failed, so that an ordinary read is tried
+    /// next.
     failed_outline: Option<Position>,
     /// The number of the segment whose unreadable parts are skipped instead of being retried.
-    given_up: Option<u64>,
-    passed_over: Vec<Damage>,
-    /// The readers of `LogSource::next_by`, and what it takes to make them.
-    others: Vec<LogReader>,
-    place: (Arc<dyn Storage>, PathBuf),
+    abandoned_segment: Option<u64>,
+    skipped_damage: Vec<Damage>,
+    /// The additional readers of `LogSource::next_by`, and the storage and directory to create them
+    /// with.
+    extra_readers: Vec<LogReader>,
+    location: (Arc<dyn Storage>, PathBuf),
     cache_bytes: usize,
 }
 
 impl EndpointReader {
-    /// A reader of the records for the endpoint with this identity, in the log kept in `dir`.
+    /// A reader of the records for the endpoint with this identity, in the WAL kept in `dir`.
     pub fn new(endpoint: &str, storage: Arc<dyn Storage>, dir: PathBuf) -> Self {
-        Self::within(usize::MAX, endpoint, storage, dir)
+        Self::with_memory_limit(usize::MAX, endpoint, storage, dir)
     }
 
     /// Like `new`, for a reader whose share of the memory limit is `bytes`.
     #[doc(hidden)]
-    pub fn within(bytes: usize, endpoint: &str, storage: Arc<dyn Storage>, dir: PathBuf) -> Self {
-        let cache_bytes = (bytes / CACHE_ONE_IN).clamp(CACHE_BYTES_MIN, CACHE_BYTES);
+    pub fn with_memory_limit(
+        bytes: usize,
+        endpoint: &str,
+        storage: Arc<dyn Storage>,
+        dir: PathBuf,
+    ) -> Self {
+        let cache_bytes = (bytes / CACHE_MEMORY_DIVISOR).clamp(CACHE_BYTES_MIN, CACHE_BYTES);
         Self {
             cache_bytes,
             identities: vec![endpoint.into()],
             all_until: Position::default(),
-            others: Vec::new(),
-            place: (storage.clone(), dir.clone()),
-            outlined: [cache_bytes, GROUPED_CACHE_BYTES]
+            extra_readers: Vec::new(),
+            location: (storage.clone(), dir.clone()),
+            outline_readers: [cache_bytes, GROUPED_CACHE_BYTES]
                 .map(|bytes| LogReader::with_cache(storage.clone(), dir.clone(), bytes)),
             files: LogReader::with_cache(storage, dir, cache_bytes),
-            behind: false,
+            is_behind: false,
             has_caught_up: false,
             awaits_disk: false,
             route: None,
@@ -93,8 +102,8 @@ impl EndpointReader {
             stuck_at: None,
             outline_stuck_at: None,
             failed_outline: None,
-            given_up: None,
-            passed_over: Vec::new(),
+            abandoned_segment: None,
+            skipped_damage: Vec::new(),
         }
     }
 
@@ -105,19 +114,19 @@ impl EndpointReader {
         self.route = None;
     }
 
-    /// Makes the endpoint receive all records before `until`, even those logged for other
+    /// Makes the endpoint receive all records before `until`, even those written for other
     /// endpoints.
     pub fn set_all_until(&mut self, until: Position) {
         self.all_until = until;
     }
 
-    /// Returns a view of `log` from which `ShardQueue::poll` can read this endpoint's records.
-    /// `log` must be the log in this reader's directory.
-    pub fn over<'a>(&'a mut self, log: &'a ShardLog) -> FromLog<'a> {
-        FromLog { reader: self, log }
+    /// Returns a view of `wal` from which `ShardQueue::poll` can read this endpoint's records.
+    /// `wal` must be the WAL in this reader's directory.
+    pub fn over<'a>(&'a mut self, wal: &'a ShardLog) -> FromLog<'a> {
+        FromLog { reader: self, wal }
     }
 
-    /// Returns a view from which `ShardQueue::poll` can read this endpoint's records, for a log
+    /// Returns a view from which `ShardQueue::poll` can read this endpoint's records, for a WAL
     /// directory that is no longer written.
     pub fn over_files<'a>(&'a mut self, segments: &'a Segments) -> FromFiles<'a> {
         FromFiles {
@@ -129,7 +138,7 @@ impl EndpointReader {
     /// Whether the endpoint is reading segment files, because the records it needs are no longer
     /// among the recent ones kept in memory.
     pub fn is_behind(&self) -> bool {
-        self.behind
+        self.is_behind
     }
 
     /// Whether, since the last call, the endpoint has gone from reading files back to reading the
@@ -146,7 +155,7 @@ impl EndpointReader {
     /// Returns the damaged file ranges that were skipped since the last call.
     pub fn take_damage(&mut self) -> Vec<Damage> {
         let mut damage = self.files.take_damage();
-        damage.append(&mut self.passed_over);
+        damage.append(&mut self.skipped_damage);
         damage
     }
 
@@ -160,8 +169,8 @@ impl EndpointReader {
     /// on. Returns the segment's number.
     pub fn give_up(&mut self) -> Option<u64> {
         let stuck_at = self.outline_stuck_at.take().or(self.stuck_at);
-        self.given_up = stuck_at.map(|(segment, _)| segment);
-        self.given_up
+        self.abandoned_segment = stuck_at.map(|(segment, _)| segment);
+        self.abandoned_segment
     }
 
     /// The latest failure to read a file since the last call. Reading is tried again until it
@@ -171,31 +180,33 @@ impl EndpointReader {
     }
 }
 
-/// One endpoint's view of the log that the shard is currently writing, borrowed for one poll.
+/// One endpoint's view of the WAL that the shard is currently writing, borrowed for one poll.
 #[derive(Debug)]
 pub struct FromLog<'a> {
     reader: &'a mut EndpointReader,
-    log: &'a ShardLog,
+    wal: &'a ShardLog,
 }
 
 impl LogSource for FromLog<'_> {
     fn next_by(&mut self, other: usize, from: Position) -> Next {
-        let log = self.log;
-        (self.reader).read_by(other, |reader| reader.over(log).next(from))
+        let wal = self.wal;
+        self.reader
+            .with_extra_reader(other, |reader| reader.over(wal).next(from))
     }
 
     fn outline(&mut self, other: Option<usize>, from: Position) -> Option<Outline> {
-        let from = self.log.place_of(from);
-        match self.log.tail_after(from) {
-            TailRead::Behind => self.reader.outline(other, self.log.segments(), from),
+        let from = self.wal.place_of(from);
+        match self.wal.tail_after(from) {
+            TailRead::Behind => self.reader.outline(other, self.wal.segments(), from),
             TailRead::Empty | TailRead::Entry(_) => None,
         }
     }
 
     fn read_outlined(&mut self, outline: &Outline, is_grouped: bool) -> Option<Next> {
-        // After a disk failure the record is in memory or elsewhere, and its old place may be bad.
-        let has_no_copy = self.log.place_of(outline.position) == outline.position
-            && matches!(self.log.tail_after(outline.position), TailRead::Behind);
+        // After a disk failure the record may be in memory or rewritten elsewhere, and its old
+        // position may be unreadable.
+        let has_no_copy = self.wal.place_of(outline.position) == outline.position
+            && matches!(self.wal.tail_after(outline.position), TailRead::Behind);
         self.reader.read_outlined(outline, is_grouped, has_no_copy)
     }
 
@@ -212,17 +223,17 @@ impl LogSource for FromLog<'_> {
     }
 
     fn place_of(&self, position: Position) -> Position {
-        self.log.place_of(position)
+        self.wal.place_of(position)
     }
 
     fn next(&mut self, from: Position) -> Next {
         let reader = &mut *self.reader;
         reader.awaits_disk = false;
-        let from = self.log.place_of(from);
-        match self.log.tail_after(from) {
+        let from = self.wal.place_of(from);
+        match self.wal.tail_after(from) {
             // A backfill also needs the records that their own endpoints have acknowledged.
             TailRead::Empty | TailRead::Entry(_)
-                if from < reader.all_until && self.log.awaits_write(from) =>
+                if from < reader.all_until && self.wal.awaits_write(from) =>
             {
                 Next::Pending
             }
@@ -238,12 +249,12 @@ impl LogSource for FromLog<'_> {
                     Next::Skip { next: entry.end }
                 }
             }
-            TailRead::Behind => match self.log.segments().readable_from(from) {
+            TailRead::Behind => match self.wal.segments().readable_from(from) {
                 DiskRead::Segment(readable) => {
-                    let next = next_of(&readable, self.log);
-                    reader.read(&readable, from, next, self.log.is_watched())
+                    let next = position_after(&readable, self.wal);
+                    reader.read(&readable, from, next, self.wal.is_watched())
                 }
-                // The log's recovery after a restart has not yet checked this segment, so it cannot
+                // The WAL's recovery after a restart has not yet checked this segment, so it cannot
                 // be read yet.
                 DiskRead::NotYet | DiskRead::Nothing => Next::Pending,
             },
@@ -251,7 +262,7 @@ impl LogSource for FromLog<'_> {
     }
 }
 
-/// One endpoint's view of a log that is no longer written, borrowed for one poll.
+/// One endpoint's view of a WAL that is no longer written, borrowed for one poll.
 #[derive(Debug)]
 pub struct FromFiles<'a> {
     reader: &'a mut EndpointReader,
@@ -261,7 +272,8 @@ pub struct FromFiles<'a> {
 impl LogSource for FromFiles<'_> {
     fn next_by(&mut self, other: usize, from: Position) -> Next {
         let segments = self.segments;
-        (self.reader).read_by(other, |reader| reader.over_files(segments).next(from))
+        self.reader
+            .with_extra_reader(other, |reader| reader.over_files(segments).next(from))
     }
 
     fn outline(&mut self, other: Option<usize>, from: Position) -> Option<Outline> {
@@ -295,8 +307,8 @@ impl LogSource for FromFiles<'_> {
 
 impl EndpointReader {
     /// Reads the endpoint's next record at or after `from` from a segment file. `next` is the
-    /// position to continue at if the file has no more records. A missing file of a log that
-    /// `is_watched` is waited for: it comes back, or the log counts and forgets its segment.
+    /// position to continue at if the file has no more records. If the WAL `is_watched`, a missing
+    /// file is waited for: either it comes back, or the WAL counts and forgets its segment.
     fn read(
         &mut self,
         readable: &Readable,
@@ -304,9 +316,10 @@ impl EndpointReader {
         next: Position,
         is_watched: bool,
     ) -> Next {
-        self.behind = true;
-        let (identities, all_until) = (&self.identities, self.all_until);
-        let mut wanted = |route: &Route| from < all_until || has(route, identities);
+        self.is_behind = true;
+        let identities = &self.identities;
+        let all_until = self.all_until;
+        let mut wanted = |route: &Route| from < all_until || is_for_any(route, identities);
         let read = self.files.next(readable, from, &mut wanted);
         let stuck_at = match self.failed_outline.take() == Some(from) {
             true => &mut self.outline_stuck_at,
@@ -315,7 +328,7 @@ impl EndpointReader {
         match self.files.waits_at() {
             Some(next) if next > from => return Next::Skip { next },
             Some(_) => {
-                // Trying a read again that has failed is no reason to hold back what was read.
+                // The retry of a failed read must not hold back the records that were already read.
                 self.awaits_disk = stuck_at.is_none();
                 return Next::Pending;
             }
@@ -323,7 +336,7 @@ impl EndpointReader {
         }
         match read {
             Ok(Some(entry))
-                if entry.position >= all_until && !has(&entry.scrape.route, identities) =>
+                if entry.position >= all_until && !is_for_any(&entry.scrape.route, identities) =>
             {
                 Next::Skip { next: entry.end }
             }
@@ -340,8 +353,8 @@ impl EndpointReader {
                 self.error = Some(error);
                 Next::Skip { next }
             }
-            Err(_) if self.given_up == Some(readable.segment) => Next::Skip {
-                next: self.pass_over(readable, from, next),
+            Err(_) if self.abandoned_segment == Some(readable.segment) => Next::Skip {
+                next: self.skip_unreadable(readable, from, next),
             },
             Err(error) => {
                 self.error = Some(error);
@@ -359,27 +372,31 @@ impl EndpointReader {
         from: Position,
     ) -> Option<Outline> {
         if let Some(other) = other {
-            return self.read_by(other, |reader| reader.outline(None, segments, from));
+            return self.with_extra_reader(other, |reader| reader.outline(None, segments, from));
         }
         let DiskRead::Segment(readable) = segments.readable_from(from) else {
             return None;
         };
-        let (identities, all_until) = (&self.identities, self.all_until);
-        let mut wanted = |route: &Route| from < all_until || has(route, identities);
+        let identities = &self.identities;
+        let all_until = self.all_until;
+        let mut wanted = |route: &Route| from < all_until || is_for_any(route, identities);
         let outline = self.files.next_outline(&readable, from, &mut wanted)?;
-        (self.behind, self.stuck_at) = (true, None);
-        (outline.position < all_until || has(&outline.route, identities)).then_some(outline)
+        self.is_behind = true;
+        self.stuck_at = None;
+        (outline.position < all_until || is_for_any(&outline.route, identities)).then_some(outline)
     }
 
-    /// See `LogSource::read_outlined`. Damage counts only if the record `has_no_copy`.
+    /// See `LogSource::read_outlined`. Damage is reported only if the record `has_no_copy`
+    /// elsewhere.
     fn read_outlined(
         &mut self,
         outline: &Outline,
         is_grouped: bool,
         has_no_copy: bool,
     ) -> Option<Next> {
-        let reader = &mut self.outlined[usize::from(is_grouped)];
-        let (entry, mut damage) = (reader.read_outlined(outline), reader.take_damage());
+        let reader = &mut self.outline_readers[usize::from(is_grouped)];
+        let entry = reader.read_outlined(outline);
+        let mut damage = reader.take_damage();
         if reader.waits_at().is_some() {
             return Some(Next::Pending);
         }
@@ -387,47 +404,49 @@ impl EndpointReader {
             self.failed_outline = Some(outline.position);
             return None;
         }
-        (self.outline_stuck_at).take_if(|(_, at)| *at <= outline.position);
+        self.outline_stuck_at
+            .take_if(|(_, at)| *at <= outline.position);
         if entry.is_none() {
-            self.passed_over.append(&mut damage);
+            self.skipped_damage.append(&mut damage);
             return Some(Next::Skip { next: outline.end });
         }
         entry.map(Next::Record)
     }
 
     fn close_outlined(&mut self) {
-        self.outlined.iter_mut().for_each(LogReader::close);
+        self.outline_readers.iter_mut().for_each(LogReader::close);
         self.outline_stuck_at = None;
         self.has_caught_up = true;
     }
 
     /// Runs `read` with one of the other file readers in place of the usual one.
-    fn read_by<T>(&mut self, other: usize, read: impl FnOnce(&mut Self) -> T) -> T {
-        while self.others.len() <= other {
-            let (storage, dir) = self.place.clone();
-            (self.others).push(LogReader::with_cache(storage, dir, self.cache_bytes));
+    fn with_extra_reader<T>(&mut self, other: usize, read: impl FnOnce(&mut Self) -> T) -> T {
+        while self.extra_readers.len() <= other {
+            let (storage, dir) = self.location.clone();
+            self.extra_readers
+                .push(LogReader::with_cache(storage, dir, self.cache_bytes));
         }
-        let behind = std::mem::take(&mut self.behind);
-        std::mem::swap(&mut self.files, &mut self.others[other]);
+        let behind = std::mem::take(&mut self.is_behind);
+        std::mem::swap(&mut self.files, &mut self.extra_readers[other]);
         let next = read(self);
-        self.passed_over.append(&mut self.files.take_damage());
-        std::mem::swap(&mut self.files, &mut self.others[other]);
-        self.behind = behind;
+        self.skipped_damage.append(&mut self.files.take_damage());
+        std::mem::swap(&mut self.files, &mut self.extra_readers[other]);
+        self.is_behind = behind;
         next
     }
 
     fn close_others(&mut self) {
-        self.has_caught_up |= !self.others.is_empty();
-        self.others.clear();
+        self.has_caught_up |= !self.extra_readers.is_empty();
+        self.extra_readers.clear();
     }
 
     /// Records an unreadable range of a file as damage and returns the position after it.
-    fn pass_over(&mut self, readable: &Readable, from: Position, next: Position) -> Position {
+    fn skip_unreadable(&mut self, readable: &Readable, from: Position, next: Position) -> Position {
         let begin = match from.segment == readable.segment {
             true => from.offset,
             false => 0,
         };
-        let to = begin.saturating_add(PASSED_OVER_BYTES);
+        let to = begin.saturating_add(SKIP_BYTES);
         let (to, next) = match to < readable.end_offset {
             true => {
                 let segment = readable.segment;
@@ -441,7 +460,7 @@ impl EndpointReader {
             }
             false => (readable.end_offset, next),
         };
-        self.passed_over.push(Damage {
+        self.skipped_damage.push(Damage {
             segment: readable.segment,
             from: begin,
             to,
@@ -453,7 +472,7 @@ impl EndpointReader {
     /// Marks the reader as caught up, closing its file and freeing the data cached from files.
     fn caught_up(&mut self) {
         self.stuck_at = None;
-        if std::mem::take(&mut self.behind) {
+        if std::mem::take(&mut self.is_behind) {
             self.files.close();
             self.has_caught_up = true;
         }
@@ -463,7 +482,7 @@ impl EndpointReader {
         match self.route {
             Some((id, wants)) if id == route.id => wants,
             _ => {
-                let wants = has(route, &self.identities);
+                let wants = is_for_any(route, &self.identities);
                 self.route = Some((route.id, wants));
                 wants
             }
@@ -474,19 +493,19 @@ impl EndpointReader {
 /// Returns the position to continue at after reading a segment's whole file. This is normally the
 /// next segment. After a disk failure, however, this segment may have records that are missing from
 /// its file, because they are still in memory or were rewritten elsewhere.
-fn next_of(readable: &Readable, log: &ShardLog) -> Position {
+fn position_after(readable: &Readable, wal: &ShardLog) -> Position {
     let end = Position {
         segment: readable.segment,
         offset: readable.end_offset,
     };
-    let has_more = log.tail_start() < readable.next || log.place_of(end) != end;
+    let has_more = wal.tail_start() < readable.next || wal.place_of(end) != end;
     match has_more && end < readable.next {
         true => end,
         false => readable.next,
     }
 }
 
-fn has(route: &Route, identities: &[Box<str>]) -> bool {
+fn is_for_any(route: &Route, identities: &[Box<str>]) -> bool {
     identities
         .iter()
         .any(|identity| route.endpoints.binary_search(identity).is_ok())

@@ -1,4 +1,4 @@
-//! Reads an endpoint's records from a shard's log.
+//! Reads an endpoint's records from a shard's WAL.
 
 pub(crate) mod ahead;
 pub(crate) mod from_log;

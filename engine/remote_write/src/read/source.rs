@@ -1,16 +1,16 @@
-//! Defines how a queue asks a log for the record at a position.
+//! Defines how a queue asks a WAL for the record at a position.
 
 use ringscrape_wal::outline::Outline;
 use ringscrape_wal::scrape::Position;
 use ringscrape_wal::tail::Entry;
 
-/// Reads one endpoint's records from one shard's log, from memory if possible and otherwise from
+/// Reads one endpoint's records from one shard's WAL, from memory if possible and otherwise from
 /// disk.
 ///
 /// No call waits for new records, and a call that has to read a file reads only a bounded number of
 /// bytes.
 pub trait LogSource {
-    /// Reads the log at `from`. Reading the same position twice returns the same record.
+    /// Reads the WAL at `from`. Reading the same position twice returns the same record.
     fn next(&mut self, from: Position) -> Next;
 
     /// Like `next`, for a queue that reads at several places: each `reader` has its own open file.
@@ -19,8 +19,8 @@ pub trait LogSource {
         self.next(from)
     }
 
-    /// The outline of the record that `next` returns, or `next_by` if there is a `reader`. `None`
-    /// if that is to be called instead.
+    /// The summary, without series and values, of the record that `next` would return, or `next_by`
+    /// if there is a `reader`. `None` if the caller has to read the full record instead.
     #[doc(hidden)]
     fn outline(&mut self, _reader: Option<usize>, _from: Position) -> Option<Outline> {
         None
@@ -55,19 +55,19 @@ pub trait LogSource {
     }
 }
 
-/// The result of reading the log at a position.
+/// The result of reading the WAL at a position.
 #[derive(Debug, Clone)]
 pub enum Next {
-    /// The first record at or after the position that was logged for this endpoint.
+    /// The first record at or after the position that was written for this endpoint.
     Record(Entry),
-    /// There is no record for this endpoint before `next`. The log there has only other endpoints'
+    /// There is no record for this endpoint before `next`. The WAL there has only other endpoints'
     /// records, damaged records, or segments deleted by a retention limit (whose lost samples the
-    /// log itself counts).
+    /// WAL itself counts).
     Skip {
         /// The position to continue at, always after the one requested.
         next: Position,
     },
-    /// The position is at the end of the log: no more records have been appended.
+    /// The position is at the end of the WAL: no more records have been appended.
     End,
     /// The data at this position cannot be read yet; try again later.
     Pending,

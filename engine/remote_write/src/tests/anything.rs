@@ -1,4 +1,4 @@
-//! Runs a queue against a receiver that answers at random, and checks that only refused series are
+//! Runs a queue against a receiver that responds at random, and checks that only refused series are
 //! lost and that memory and requests stay bounded.
 
 use super::bench::{Bench, Rng, Source, retry_after, series_of, source, status};
@@ -37,23 +37,26 @@ impl Receiver {
     /// Stores all series or none, like Prometheus. With `is_partial`, stores the valid ones, like
     /// Thanos.
     fn store(&mut self, series: &[TimeSeries], is_partial: bool) -> Result<(), &'static str> {
-        let is_older = |one: &&TimeSeries| {
-            let last = self.stored.get(&one.labels).and_then(|known| known.last());
-            last.is_some_and(|last| last.0 > one.samples[0].1)
+        let is_older = |series: &&TimeSeries| {
+            let last = self
+                .stored
+                .get(&series.labels)
+                .and_then(|known| known.last());
+            last.is_some_and(|last| last.0 > series.samples[0].1)
         };
-        let is_poisoned = |one: &&TimeSeries| self.poisoned.contains(&one.labels);
-        if !is_partial && series.iter().any(|one| is_poisoned(&one)) {
+        let is_poisoned = |series: &&TimeSeries| self.poisoned.contains(&series.labels);
+        if !is_partial && series.iter().any(|series| is_poisoned(&series)) {
             return Err("label value too long");
         }
-        if !is_partial && series.iter().any(|one| is_older(&one)) {
+        if !is_partial && series.iter().any(|series| is_older(&series)) {
             return Err("out of order sample");
         }
         let good = series
             .iter()
-            .filter(|one| !is_poisoned(one) && !is_older(one));
-        for one in good.cloned().collect::<Vec<_>>() {
-            let known = self.stored.entry(one.labels).or_default();
-            let (bits, timestamp_ms) = one.samples[0];
+            .filter(|series| !is_poisoned(series) && !is_older(series));
+        for series in good.cloned().collect::<Vec<_>>() {
+            let known = self.stored.entry(series.labels).or_default();
+            let (bits, timestamp_ms) = series.samples[0];
             if known.last() != Some(&(timestamp_ms, bits)) {
                 known.push((timestamp_ms, bits));
             }
@@ -61,7 +64,7 @@ impl Receiver {
         Ok(())
     }
 
-    fn answer(&mut self, request: &Request) -> SendResult {
+    fn response(&mut self, request: &Request) -> SendResult {
         let series = decode_body(&request.body).series;
         if self.rng.chance(self.faults_percent) {
             self.counts.failed += 1;
@@ -127,7 +130,8 @@ fn simulate(seed: u64) -> Result<Counts, TestCaseError> {
     };
     let mut scraped = vec![Vec::new(); TARGETS as usize];
     let mut in_flight: Vec<(u64, Request)> = Vec::new();
-    let (start_ms, mut bytes_most) = (bench.now_ms, 0);
+    let start_ms = bench.now_ms;
+    let mut bytes_most = 0;
     while bench.now_ms < start_ms + (SCRAPED_S + 300) * 1_000 {
         bench.now_ms += 50;
         let second = (bench.now_ms - start_ms) / 1_000;
@@ -143,12 +147,13 @@ fn simulate(seed: u64) -> Result<Counts, TestCaseError> {
             let is_small = receiver.faults_percent > 0 && second % 200 > 190;
             receiver.series_max = if is_small { 30 } else { usize::MAX };
         } else {
-            (receiver.faults_percent, receiver.series_max) = (0, usize::MAX);
+            receiver.faults_percent = 0;
+            receiver.series_max = usize::MAX;
         }
         let now_ms = bench.now_ms;
         for (_, request) in in_flight.extract_if(.., |(at_ms, _)| *at_ms <= now_ms) {
-            let answer = receiver.answer(&request);
-            bench.answer(&request, &answer);
+            let response = receiver.response(&request);
+            bench.respond(&request, &response);
         }
         for request in bench.poll_with(6_u32.saturating_sub(in_flight.len() as u32)) {
             let at_ms = bench.now_ms + 20 + receiver.rng.below(200);
@@ -199,7 +204,8 @@ fn faults_during_a_search_lose_nothing() {
 /// series.
 #[test]
 fn requests_are_a_fifth_more_than_needed_at_most() {
-    let (mut needed, mut refused_all) = (0, 0);
+    let mut needed = 0;
+    let mut refused_all = 0;
     for seed in 0..24 {
         let counts = simulate(seed).expect("nothing is lost");
         needed += counts.taken + counts.failed;

@@ -9,7 +9,7 @@ use crate::encode::wire::SeriesWalk;
 use crate::encode::{Options, TargetLabels, encode, positions};
 use crate::{DropCause, Request, ShardQueue};
 use proptest::prelude::*;
-use ringscrape_model::settings::{CompressionChoice, Endpoint};
+use ringscrape_model::settings::{CompressionChoice, EndpointConfig};
 use ringscrape_wal::scrape::{OptionalColumns, STALE_NAN_BITS, Scrape, SideBytes};
 use std::collections::BTreeMap;
 
@@ -19,12 +19,15 @@ const INTERVAL_MS: u64 = 10_000;
 type Stored = BTreeMap<Vec<(String, String)>, Vec<(u64, i64)>>;
 
 fn store(stored: &mut Stored, series: impl IntoIterator<Item = TimeSeries>) {
-    for one in series {
-        stored.entry(one.labels).or_default().extend(one.samples);
+    for series in series {
+        stored
+            .entry(series.labels)
+            .or_default()
+            .extend(series.samples);
     }
 }
 
-/// Logs scrapes of the targets in turn, without polling. Returns what a receiver must get.
+/// Appends scrapes of the targets in turn, without polling. Returns what a receiver must get.
 fn backlog(bench: &mut Bench, sources: &[Source], rounds: u64) -> Stored {
     let mut logged = Stored::new();
     let mut scrapes = Vec::from_iter(sources.iter().map(|source| source.scrape(0, || 7.0)));
@@ -34,25 +37,25 @@ fn backlog(bench: &mut Bench, sources: &[Source], rounds: u64) -> Stored {
             scrape.timestamp_ms = bench.now_ms as i64;
             scrape.values[0] = round as f64;
             store(&mut logged, expected_series(scrape));
-            bench.log.append(scrape.clone());
+            bench.wal.append(scrape.clone());
         }
     }
     bench.now_ms += 60_000;
     logged
 }
 
-fn with_samples(samples: u32) -> Endpoint {
+fn with_samples(samples: u32) -> EndpointConfig {
     let mut endpoint = endpoint();
     endpoint.queue.samples_per_send_max = samples;
     endpoint
 }
 
-/// Accepts every request until the log is sent, and returns them.
+/// Accepts every request until the WAL is sent, and returns them.
 fn accept_all(bench: &mut Bench) -> Vec<Request> {
     let mut all = Vec::new();
     while !bench.is_done() {
         for request in bench.after_ms(100) {
-            bench.answer(&request, &status(204, ""));
+            bench.respond(&request, &status(204, ""));
             all.push(request);
         }
     }
@@ -65,7 +68,7 @@ fn stored(requests: &[Request]) -> Stored {
         &mut stored,
         requests
             .iter()
-            .flat_map(|one| decode_as_sent(&one.body).series),
+            .flat_map(|request| decode_as_sent(&request.body).series),
     );
     stored
 }
@@ -73,7 +76,7 @@ fn stored(requests: &[Request]) -> Stored {
 #[test]
 fn a_backlog_has_the_labels_once_for_as_many_scrapes_as_fit() {
     for compression in [CompressionChoice::Snappy, CompressionChoice::Zstd] {
-        let mut bench = Bench::new(Endpoint {
+        let mut bench = Bench::new(EndpointConfig {
             compression,
             ..with_samples(200)
         });
@@ -90,14 +93,14 @@ fn a_backlog_has_the_labels_once_for_as_many_scrapes_as_fit() {
 
 #[test]
 fn a_backlog_stays_merged_when_the_receiver_refuses_zstd() {
-    let mut bench = Bench::new(Endpoint {
+    let mut bench = Bench::new(EndpointConfig {
         compression: CompressionChoice::Auto,
         ..with_samples(200)
     });
     let logged = backlog(&mut bench, &[source(0, 20)], 20);
-    let first = bench.one();
+    let first = bench.only_request();
     assert_eq!(first.form.compression, crate::Compression::Zstd);
-    bench.answer(&first, &status(415, ""));
+    bench.respond(&first, &status(415, ""));
     let requests = accept_all(&mut bench);
     assert_eq!(stored(&requests), logged);
     assert_eq!(requests[0].form.compression, crate::Compression::Snappy);
@@ -113,7 +116,7 @@ fn no_target_gets_more_than_five_minutes_ahead() {
             bench.now_ms += 60_000 + if round % 50 == 3 { gap_ms } else { 0 };
             for scrape in &mut scrapes {
                 scrape.timestamp_ms = bench.now_ms as i64;
-                bench.log.append(scrape.clone());
+                bench.wal.append(scrape.clone());
             }
         }
         let mut newest = 0;
@@ -134,7 +137,7 @@ fn a_refused_series_is_found_among_merged_ones() {
     let bad = super::bench::series_of(1, 5);
     let accepted = std::cell::RefCell::new(Stored::new());
     bench.run(|series| {
-        if series.iter().any(|one| one.labels == bad) {
+        if series.iter().any(|series| series.labels == bad) {
             return status(400, "no");
         }
         store(&mut accepted.borrow_mut(), series.to_vec());
@@ -177,7 +180,7 @@ fn a_histogram_goes_between_the_merged_scrapes_around_it() {
         index: 0,
         bytes: [0x08, 1].into(),
     }];
-    std::sync::Arc::make_mut(&mut bench.log.entries[3].scrape).sides =
+    std::sync::Arc::make_mut(&mut bench.wal.entries[3].scrape).sides =
         Some(Box::new(OptionalColumns {
             histograms,
             ..OptionalColumns::default()
@@ -186,7 +189,7 @@ fn a_histogram_goes_between_the_merged_scrapes_around_it() {
     let lens = Vec::from_iter(
         series
             .iter()
-            .map(|one| (one.samples.len(), one.histograms.len())),
+            .map(|series| (series.samples.len(), series.histograms.len())),
     );
     assert_eq!(lens, [(3, 0), (3, 0), (0, 1), (1, 0), (3, 0), (3, 0)]);
 }
@@ -194,14 +197,15 @@ fn a_histogram_goes_between_the_merged_scrapes_around_it() {
 #[test]
 fn a_staleness_marker_follows_the_value_of_a_new_series_with_the_same_labels() {
     let mut bench = Bench::new(with_samples(100));
-    let (old, new) = (source(0, 1), source(0, 1));
-    bench.log.append(old.scrape(1, || 1.0));
-    bench.log.append(Scrape {
+    let old = source(0, 1);
+    let new = source(0, 1);
+    bench.wal.append(old.scrape(1, || 1.0));
+    bench.wal.append(Scrape {
         stale: [model::whole(&old.block)].into(),
         ..new.scrape(2, || 2.0)
     });
     let series = decode_as_sent(&accept_all(&mut bench)[0].body).series;
-    let samples = Vec::from_iter(series.into_iter().flat_map(|one| one.samples));
+    let samples = Vec::from_iter(series.into_iter().flat_map(|series| series.samples));
     let values = [1.0, 2.0].map(f64::to_bits);
     assert_eq!(
         samples,
@@ -211,11 +215,13 @@ fn a_staleness_marker_follows_the_value_of_a_new_series_with_the_same_labels() {
 
 #[test]
 fn a_series_that_relabelling_continues_stays_in_order_around_the_marker() {
-    let (old, new) = (source(0, 1), source(0, 1));
+    let old = source(0, 1);
+    let new = source(0, 1);
     let mut scrapes = [1, 2, 3, 4].map(|at_ms| new.scrape(at_ms, || 1.0));
     scrapes[0] = old.scrape(1, || 1.0);
     scrapes[1].stale = [model::whole(&old.block)].into();
-    let (labels, mut raw) = (TargetLabels::new(&old.target), Vec::new());
+    let labels = TargetLabels::new(&old.target);
+    let mut raw = Vec::new();
     let relabelled = &mut |_: &_| Some(old.block.clone());
     encode_merged(
         &mut raw,
@@ -226,7 +232,8 @@ fn a_series_that_relabelling_continues_stays_in_order_around_the_marker() {
     )
     .unwrap();
     let body = snap::raw::Encoder::new().compress_vec(&raw).unwrap();
-    let times = |one: &TimeSeries| Vec::from_iter(one.samples.iter().map(|(_, at_ms)| *at_ms));
+    let times =
+        |series: &TimeSeries| Vec::from_iter(series.samples.iter().map(|(_, at_ms)| *at_ms));
     let times = Vec::from_iter(decode_as_sent(&body).series.iter().map(times));
     assert_eq!(times, [vec![1], vec![2], vec![2], vec![3, 4]]);
 }
@@ -252,8 +259,8 @@ fn deleted_records_are_not_sent_and_the_others_once() {
     let mut bench = Bench::new(with_samples(50));
     let mut logged = backlog(&mut bench, &[0, 1, 2].map(|key| source(key, 5)), 20);
     let mut requests = bench.poll_with(1);
-    bench.answer(&requests[0], &status(204, ""));
-    let until = bench.log.entries.drain(..6).next_back().unwrap().end;
+    bench.respond(&requests[0], &status(204, ""));
+    let until = bench.wal.entries.drain(..6).next_back().unwrap().end;
     bench.queue.lose(until, DropCause::TooOld, 0);
     requests.extend(accept_all(&mut bench));
     // The first target's scrapes had been sent, and the second's were in the open batch.
@@ -261,7 +268,7 @@ fn deleted_records_are_not_sent_and_the_others_once() {
         samples.drain(..2);
     }
     assert_eq!(stored(&requests), logged);
-    // The log has counted none of the third's, because later records had been sent.
+    // The WAL has counted none of the third's, because later records had been sent.
     assert_eq!(bench.dropped(DropCause::TooOld), 10);
 }
 
@@ -282,7 +289,7 @@ proptest! {
         let mut requests = Vec::new();
         for _ in 0..polls {
             for request in bench.poll_with(1) {
-                bench.answer(&request, &status(204, ""));
+                bench.respond(&request, &status(204, ""));
                 requests.push(request);
             }
         }
@@ -290,9 +297,10 @@ proptest! {
             bench.queue.flush();
             requests.extend(accept_all(&mut bench));
         }
-        let (cursor, end) = (bench.queue.cursor(), bench.log.end());
+        let cursor = bench.queue.cursor();
+let end = bench.wal.end();
         let options = queue_options(with_samples(samples_max), cursor, end);
-        bench.queue = ShardQueue::new(options, now_of(bench.now_ms));
+        bench.queue = ShardQueue::open(options, now_of(bench.now_ms));
         requests.extend(accept_all(&mut bench));
         let mut stored = stored(&requests);
         for samples in stored.values_mut().filter(|_| !is_flushed) {
@@ -318,7 +326,9 @@ proptest! {
             1..4,
         ),
     ) {
-        let (mut merged, mut plain, mut lens) = (Vec::new(), Vec::new(), Vec::new());
+        let mut merged = Vec::new();
+let mut plain = Vec::new();
+let mut lens = Vec::new();
         let mut saved_bytes = 0;
         for (model::Plain { scrape, .. }, choices) in groups {
             let labels = TargetLabels::new(&scrape.target);

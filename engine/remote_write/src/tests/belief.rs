@@ -6,7 +6,7 @@ use super::model::endpoint;
 use crate::DropCause;
 use crate::encode::canary;
 use ringscrape_model::labels::Labels;
-use ringscrape_model::settings::{Endpoint, ProtobufMessage};
+use ringscrape_model::settings::{EndpointConfig, ProtobufMessage};
 use ringscrape_wal::scrape::{OptionalColumns, STALE_NAN_BITS, SideTimestamp};
 use std::collections::{HashMap, HashSet};
 
@@ -15,10 +15,8 @@ fn a_refusal_that_every_request_gets_drops_nothing_and_causes_no_flood() {
     for code in [400, 404, 409, 413, 422, 429, 503] {
         for (targets, series) in [(1, 100), (50, 4)] {
             let mut bench = Bench::with_search(endpoint(), 100.0);
-            let (sources, mut requests) = (
-                Vec::from_iter((0..targets).map(|key| source(key, series))),
-                0,
-            );
+            let sources = Vec::from_iter((0..targets).map(|key| source(key, series)));
+            let mut requests = 0;
             for target in sources.iter().cycle().take(120 * sources.len()) {
                 bench.scrape(target);
                 requests += bench.run_for(15_000 / targets, |_| status(code, "no"));
@@ -40,7 +38,7 @@ fn an_error_that_was_about_samples_drops_nothing_when_every_request_gets_it() {
     bench.scrape(&source(1, 10));
     bench.run(|all| {
         status(
-            if all.iter().any(|one| name(one) == "m3") {
+            if all.iter().any(|series| name(series) == "m3") {
                 400
             } else {
                 204
@@ -50,9 +48,9 @@ fn an_error_that_was_about_samples_drops_nothing_when_every_request_gets_it() {
     });
     for key in 2..12 {
         bench.scrape(&source(key, 10));
-        bench.run_for(5_000, |it| {
+        bench.run_for(5_000, |request| {
             status(
-                if it.samples == 0 && key % 2 == 0 {
+                if request.samples == 0 && key % 2 == 0 {
                     204
                 } else {
                     400
@@ -68,8 +66,9 @@ fn an_error_that_was_about_samples_drops_nothing_when_every_request_gets_it() {
 #[test]
 fn a_tenant_far_above_its_rate_loses_nothing() {
     for (code, text) in [(429, "ingestion rate limit (20) exceeded"), (429, "")] {
-        let (mut bench, mut tokens, mut requests) =
-            (Bench::with_search(endpoint(), 100.0), 2_500, 0);
+        let mut bench = Bench::with_search(endpoint(), 100.0);
+        let mut tokens = 2_500;
+        let mut requests = 0;
         for second in 0..240 {
             (0..4).for_each(|key| bench.scrape(&source(second % 5 * 4 + key, 100)));
             tokens += 20;
@@ -91,17 +90,14 @@ fn a_tenant_far_above_its_rate_loses_nothing() {
 /// Returns the samples sent and the time taken.
 fn after_too_long_an_outage(text: &str) -> (u64, u64) {
     let mut bench = Bench::with_search(endpoint(), 100.0);
-    let (sources, oldest_ms) = (
-        [0, 1, 2].map(|key| source(key, 100)),
-        bench.now_ms + 50 * 15_000,
-    );
+    let sources = [0, 1, 2].map(|key| source(key, 100));
+    let oldest_ms = bench.now_ms + 50 * 15_000;
     for target in sources.iter().cycle().take(360) {
         bench.scrape(target);
         bench.now_ms += 5_000;
     }
-    let (start_ms, is_too_old) = (bench.now_ms, |one: &TimeSeries| {
-        one.samples[0].1 < oldest_ms as i64
-    });
+    let start_ms = bench.now_ms;
+    let is_too_old = |series: &TimeSeries| series.samples[0].1 < oldest_ms as i64;
     bench.run(|all| status(if all.iter().any(is_too_old) { 400 } else { 204 }, text));
     let (sent, failed) = bench.sent_and_failed();
     assert_eq!(sent + failed, 36_000);
@@ -133,17 +129,26 @@ fn missing_after_wrong_clocks(
     error_ms: i64,
     text: &str,
 ) -> Vec<u64> {
-    let (mut bench, mut stored) = (Bench::with_search(endpoint(), 100.0), HashSet::new());
+    let mut bench = Bench::with_search(endpoint(), 100.0);
+    let mut stored = HashSet::new();
     let sources = Vec::from_iter((0..targets).map(|key| source(key, series as usize)));
     let start_ms = bench.now_ms as i64;
     let mut receiver = |request: &crate::Request| {
         let all = decode_body(&request.body).series;
         let is_right = |(_, at_ms): &(u64, i64)| at_ms.abs_diff(start_ms) < 3_600_000;
-        if !all.iter().flat_map(|one| &one.samples).all(is_right) {
+        if !all.iter().flat_map(|series| &series.samples).all(is_right) {
             return status(400, text);
         }
-        for one in all.iter().filter(|one| name(one) != canary::NAME) {
-            stored.extend(one.samples.iter().map(|it| (one.labels.clone(), it.1)));
+        for series in all
+            .iter()
+            .filter(|series| name(series) != canary::CANARY_NAME)
+        {
+            stored.extend(
+                series
+                    .samples
+                    .iter()
+                    .map(|sample| (series.labels.clone(), sample.1)),
+            );
         }
         status(204, "")
     };
@@ -159,7 +164,7 @@ fn missing_after_wrong_clocks(
                 timestamps: own.collect(),
                 ..OptionalColumns::default()
             }));
-            bench.log.append(scrape);
+            bench.wal.append(scrape);
         }
         bench.run_for(interval_ms, &mut receiver);
     }
@@ -189,7 +194,10 @@ fn once_a_wrong_clock_is_set_right_only_neighbours_in_a_request_are_lost() {
                     let is_alone = time.1 > endpoint().queue.batch_send_deadline_ms;
                     assert!(missing.is_empty() || !is_alone, "{case}");
                     let neighbours = 2_000 / (size.0 * u64::from(size.1));
-                    assert!(missing.iter().all(|it| *it < neighbours.min(35)), "{case}");
+                    assert!(
+                        missing.iter().all(|round| *round < neighbours.min(35)),
+                        "{case}"
+                    );
                 }
             }
         }
@@ -198,7 +206,7 @@ fn once_a_wrong_clock_is_set_right_only_neighbours_in_a_request_are_lost() {
 
 #[test]
 fn cortex_has_stored_the_rest_although_its_headers_count_nothing() {
-    let mut bench = Bench::new(Endpoint {
+    let mut bench = Bench::new(EndpointConfig {
         protobuf_message: ProtobufMessage::Version2,
         ..small()
     });
@@ -214,17 +222,19 @@ fn cortex_has_stored_the_rest_although_its_headers_count_nothing() {
 fn a_receiver_that_takes_only_empty_requests_for_an_hour_costs_nothing_and_nothing_overtakes() {
     for text in ["", "Bad Request", "too many HA clusters"] {
         for down_ms in [0, 1_800_000] {
-            let (mut bench, target) = (Bench::with_search(endpoint(), 100.0), source(1, 20));
-            let (up_ms, mut firsts) = (bench.now_ms + down_ms, HashMap::new());
+            let mut bench = Bench::with_search(endpoint(), 100.0);
+            let target = source(1, 20);
+            let up_ms = bench.now_ms + down_ms;
+            let mut firsts = HashMap::new();
             for _ in 0..240 {
                 bench.scrape(&target);
                 let is_down = bench.now_ms < up_ms;
                 bench.run_for(15_000, |request| {
                     // Any of these requests could be the first one after the outage.
-                    if let [one] = &decode_body(&request.body).series[..]
-                        && name(one) != canary::NAME
+                    if let [series] = &decode_body(&request.body).series[..]
+                        && name(series) != canary::CANARY_NAME
                     {
-                        firsts.insert(one.samples[0].1, one.labels.clone());
+                        firsts.insert(series.samples[0].1, series.labels.clone());
                     }
                     match request.samples {
                         _ if is_down => status(503, ""),
@@ -243,8 +253,9 @@ fn a_receiver_that_takes_only_empty_requests_for_an_hour_costs_nothing_and_nothi
 #[test]
 fn an_outage_without_words_costs_a_target_with_a_refused_series_nothing_else() {
     for text in ["", "<html><head><title>400 Bad Request</title>"] {
-        let (mut bench, target) = (Bench::with_search(small(), 100.0), source(1, 10));
-        let usual = |all: &[TimeSeries]| match all.iter().any(|one| name(one) == "m3") {
+        let mut bench = Bench::with_search(small(), 100.0);
+        let target = source(1, 10);
+        let usual = |all: &[TimeSeries]| match all.iter().any(|series| name(series) == "m3") {
             true => status(400, text),
             false => status(204, ""),
         };
@@ -264,7 +275,7 @@ fn an_outage_without_words_costs_a_target_with_a_refused_series_nothing_else() {
 fn the_canary_shows_that_all_samples_at_hand_are_invalid() {
     for protobuf_message in [ProtobufMessage::Version1, ProtobufMessage::Version2] {
         let mut bench = Bench::with_search(
-            Endpoint {
+            EndpointConfig {
                 external_labels: Labels::single("Site", "a"),
                 protobuf_message,
                 ..small()
@@ -274,14 +285,14 @@ fn the_canary_shows_that_all_samples_at_hand_are_invalid() {
         bench.scrape(&source(1, 10));
         bench.run_for(120_000, |request| {
             match &decode_body(&request.body).series[..] {
-                [one] if one.samples[0].0 == STALE_NAN_BITS => {
-                    let labels = [("Site", "a"), ("__name__", canary::NAME)];
+                [series] if series.samples[0].0 == STALE_NAN_BITS => {
+                    let labels = [("Site", "a"), ("__name__", canary::CANARY_NAME)];
                     assert_eq!(
-                        one.labels[..2],
+                        series.labels[..2],
                         labels.map(|(name, value)| (name.into(), value.into()))
                     );
                     assert!(
-                        one.labels[2..]
+                        series.labels[2..]
                             .iter()
                             .all(|(name, _)| name == "ringscrape_age")
                     );
@@ -297,23 +308,26 @@ fn the_canary_shows_that_all_samples_at_hand_are_invalid() {
 
 #[test]
 fn the_canary_does_not_make_a_backlog_too_old() {
-    let (mut bench, target) = (Bench::with_search(small(), 100.0), source(1, 10));
-    let (first_ms, newest_ms) = (bench.now_ms as i64, std::cell::Cell::new(0));
+    let mut bench = Bench::with_search(small(), 100.0);
+    let target = source(1, 10);
+    let first_ms = bench.now_ms as i64;
+    let newest_ms = std::cell::Cell::new(0);
     for _ in 0..36 {
         bench.scrape(&target);
         bench.now_ms += 300_000;
     }
     bench.run(|all| {
-        let is_refused = |one: &TimeSeries| {
-            let at_ms = one.samples[0].1;
-            (at_ms == first_ms && name(one) != canary::NAME) || at_ms < newest_ms.get() - 3_600_000
+        let is_refused = |series: &TimeSeries| {
+            let at_ms = series.samples[0].1;
+            (at_ms == first_ms && name(series) != canary::CANARY_NAME)
+                || at_ms < newest_ms.get() - 3_600_000
         };
         if all.iter().any(is_refused) {
             return status(400, "");
         }
         newest_ms.set(
             all.iter()
-                .map(|one| one.samples[0].1)
+                .map(|series| series.samples[0].1)
                 .fold(newest_ms.get(), i64::max),
         );
         status(204, "")
@@ -327,8 +341,8 @@ fn a_receiver_that_takes_no_canary_can_show_by_another_part_that_it_works() {
     bench.scrape(&source(1, 5));
     bench.now_ms += 3_600_000;
     bench.run(|all| match all {
-        [one] if name(one) == canary::NAME => status(500, "NaN"),
-        _ if all.iter().all(|one| name(one) == "m2") => status(204, ""),
+        [series] if name(series) == canary::CANARY_NAME => status(500, "NaN"),
+        _ if all.iter().all(|series| name(series) == "m2") => status(204, ""),
         _ => status(400, "invalid"),
     });
     assert_eq!(bench.sent_and_failed(), (1, 4));

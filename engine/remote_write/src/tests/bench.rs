@@ -1,11 +1,12 @@
 //! Test harness that drives a queue with scrapes and scripted responses on a simulated clock.
 
 use super::decode::{TimeSeries, decode_body};
-use super::log::Log;
 use super::model::{LabelMap, block, endpoint, layout, map, route, target, whole};
+use super::wal::Wal;
+use crate::queue::QueueSettings;
 use crate::queue::retry::Written;
-use crate::{DropCause, Now, Polled, QueueOptions, Request, SendResult, ShardQueue};
-use ringscrape_model::settings::Endpoint;
+use crate::{DropCause, Now, Polled, Request, SendResult, ShardQueue};
+use ringscrape_model::settings::EndpointConfig;
 use ringscrape_wal::definition::{Block, Family, FamilyKind, Target};
 use ringscrape_wal::scrape::{Position, Scrape};
 use std::sync::Arc;
@@ -36,7 +37,7 @@ impl Rng {
 }
 
 pub(super) struct Bench {
-    pub(super) log: Log,
+    pub(super) wal: Wal,
     pub(super) queue: ShardQueue,
     pub(super) now_ms: u64,
     pub(super) polled: Polled,
@@ -131,11 +132,11 @@ pub(super) fn now_of(now_ms: u64) -> Now {
 
 /// The options of a queue that continues at `cursor`.
 pub(super) fn queue_options(
-    endpoint: Endpoint,
+    endpoint: EndpointConfig,
     cursor: (Position, Position),
     run_start: Position,
-) -> QueueOptions {
-    QueueOptions {
+) -> QueueSettings {
+    QueueSettings {
         endpoint: Arc::new(endpoint),
         low_water: cursor.0,
         highest_sent: cursor.1,
@@ -144,25 +145,25 @@ pub(super) fn queue_options(
     }
 }
 
-pub(super) fn small() -> Endpoint {
+pub(super) fn small() -> EndpointConfig {
     let mut endpoint = endpoint();
     endpoint.queue.samples_per_send_max = 10;
     endpoint
 }
 
 impl Bench {
-    pub(super) fn new(endpoint: Endpoint) -> Self {
+    pub(super) fn new(endpoint: EndpointConfig) -> Self {
         Self::with_search(endpoint, 5.0)
     }
 
     /// Creates a harness whose search for refused series is limited to `requests_per_s`.
-    pub(super) fn with_search(endpoint: Endpoint, requests_per_s: f64) -> Self {
-        let log = Log::new();
-        let mut options = queue_options(endpoint, (log.end(), log.end()), log.end());
+    pub(super) fn with_search(endpoint: EndpointConfig, requests_per_s: f64) -> Self {
+        let wal = Wal::new();
+        let mut options = queue_options(endpoint, (wal.end(), wal.end()), wal.end());
         options.isolation_requests_per_s = requests_per_s;
         Self {
-            queue: ShardQueue::new(options, now_of(START_MS)),
-            log,
+            queue: ShardQueue::open(options, now_of(START_MS)),
+            wal,
             now_ms: START_MS,
             polled: Polled::default(),
         }
@@ -173,13 +174,13 @@ impl Bench {
     }
 
     pub(super) fn scrape(&mut self, source: &Source) {
-        self.log.append(source.scrape(self.now_ms as i64, || 1.5));
+        self.wal.append(source.scrape(self.now_ms as i64, || 1.5));
     }
 
     pub(super) fn poll_with(&mut self, free: u32) -> Vec<Request> {
         let mut requests = Vec::new();
         let now = self.now();
-        self.polled = self.queue.poll(&mut self.log, now, free, &mut requests);
+        self.polled = self.queue.poll(&mut self.wal, now, free, &mut requests);
         requests
     }
 
@@ -192,22 +193,22 @@ impl Bench {
         self.poll()
     }
 
-    pub(super) fn one(&mut self) -> Request {
+    pub(super) fn only_request(&mut self) -> Request {
         let mut requests = self.poll();
         assert_eq!(requests.len(), 1);
         requests.remove(0)
     }
 
-    pub(super) fn answer(&mut self, request: &Request, result: &SendResult) {
+    pub(super) fn respond(&mut self, request: &Request, result: &SendResult) {
         let now = self.now();
         self.queue.on_result(request.id, result, 1_000, now);
     }
 
-    /// Logs a scrape that fills one request, and answers that request.
+    /// Appends a scrape that fills one request, and responds to that request.
     pub(super) fn send(&mut self, source: &Source, result: &SendResult) {
         self.scrape(source);
-        let request = self.one();
-        self.answer(&request, result);
+        let request = self.only_request();
+        self.respond(&request, result);
     }
 
     pub(super) fn sent_and_failed(&self) -> (u64, u64) {
@@ -215,16 +216,16 @@ impl Bench {
         (stats.samples_sent, stats.samples_failed())
     }
 
-    /// Whether nothing is pending and the cursor is at the end of the log.
+    /// Whether nothing is pending and the cursor is at the end of the WAL.
     pub(super) fn is_done(&self) -> bool {
-        self.queue.is_drained() && self.queue.cursor().0 == self.log.end()
+        self.queue.is_drained() && self.queue.cursor().0 == self.wal.end()
     }
 
     pub(super) fn dropped(&self, cause: DropCause) -> u64 {
         self.queue.stats().samples_dropped[cause as usize]
     }
 
-    /// Answers requests with `receiver` for this long. Returns their number.
+    /// Responds to requests with `receiver` for this long. Returns their number.
     pub(super) fn run_for(
         &mut self,
         time_ms: u64,
@@ -234,20 +235,21 @@ impl Bench {
         for _ in 0..time_ms / 100 {
             for request in self.after_ms(100) {
                 count += 1;
-                self.answer(&request, &receiver(&request));
+                self.respond(&request, &receiver(&request));
             }
         }
         count
     }
 
-    /// Answers requests with `receiver` until the queue is drained. Returns the number of requests.
+    /// Responds to requests with `receiver` until the queue is drained. Returns the number of
+    /// requests.
     pub(super) fn run(&mut self, receiver: impl Fn(&[TimeSeries]) -> SendResult) -> usize {
         let mut count = 0;
         for _ in 0..10_000 {
             for request in self.after_ms(100) {
                 count += 1;
                 let series = decode_body(&request.body).series;
-                self.answer(&request, &receiver(&series));
+                self.respond(&request, &receiver(&series));
             }
             if self.is_done() {
                 return count;

@@ -1,31 +1,31 @@
-//! Checks that a queue's accounts add up to what was logged, whatever the receiver answers.
+//! Checks that a queue's accounts add up to the WAL's samples, whatever the receiver responds.
 
 use super::bench::{Rng, now_of, queue_options, small, status, written};
-use super::log::Log;
 use super::model::{block, layout, map, scrape, whole};
-use crate::internal::{Books, Cause, EndpointQueue, Outgoing, is_unsent};
+use super::wal::Wal;
+use crate::internal::{Cause, EndpointQueue, OutgoingRequest, SampleAccounts, is_unsent};
 use crate::{SendResult, encode::positions};
 use proptest::prelude::*;
 use ringscrape_model::relabel::{Action, RuleConfig, Rules};
 use ringscrape_model::routing::Tenants;
-use ringscrape_model::settings::{Endpoint, ProtobufMessage};
+use ringscrape_model::settings::{EndpointConfig, ProtobufMessage};
 use ringscrape_wal::cursor::Part;
 use ringscrape_wal::scrape::{OptionalColumns, Position, Scrape};
 use std::sync::Arc;
 
 struct World {
     rng: Rng,
-    endpoint: Endpoint,
-    log: Log,
+    endpoint: EndpointConfig,
+    wal: Wal,
     queue: EndpointQueue,
-    in_flight: Vec<Outgoing>,
+    in_flight: Vec<OutgoingRequest>,
     parts: Vec<Part>,
     now_ms: u64,
     /// The samples that this run has found or logged.
     logged: u64,
 }
 
-fn random_endpoint(rng: &mut Rng) -> Endpoint {
+fn random_endpoint(rng: &mut Rng) -> EndpointConfig {
     let mut endpoint = small();
     if rng.chance(50) {
         endpoint.protobuf_message = ProtobufMessage::Version2;
@@ -44,18 +44,19 @@ fn random_endpoint(rng: &mut Rng) -> Endpoint {
     with_tenants(endpoint, rng.chance(30))
 }
 
-fn with_tenants(endpoint: Endpoint, has_tenants: bool) -> Endpoint {
+fn with_tenants(mut endpoint: EndpointConfig, has_tenants: bool) -> EndpointConfig {
     let tenants = has_tenants.then(|| Tenants {
         label: "team".into(),
         header: "X-Scope-OrgID".into(),
         default: None,
         count_max: 2,
     });
-    endpoint.with_settings(|own| own.routing.tenants = tenants)
+    endpoint.routing.tenants = tenants;
+    endpoint
 }
 
 fn start(
-    endpoint: &Endpoint,
+    endpoint: &EndpointConfig,
     cursor: (Position, Position),
     end: Position,
     ms: u64,
@@ -70,13 +71,13 @@ impl World {
         Self::of(random_endpoint(&mut rng), rng)
     }
 
-    fn of(endpoint: Endpoint, rng: Rng) -> Self {
-        let log = Log::new();
+    fn of(endpoint: EndpointConfig, rng: Rng) -> Self {
+        let wal = Wal::new();
         Self {
-            queue: start(&endpoint, (log.end(), log.end()), log.end(), 0),
+            queue: start(&endpoint, (wal.end(), wal.end()), wal.end(), 0),
             rng,
             endpoint,
-            log,
+            wal,
             in_flight: Vec::new(),
             parts: Vec::new(),
             now_ms: 0,
@@ -90,7 +91,7 @@ impl World {
             ..OptionalColumns::default()
         };
         self.logged += u64::from(positions(target));
-        self.log.append(Scrape {
+        self.wal.append(Scrape {
             timestamp_ms: now_of(self.now_ms).unix_ms,
             values: vec![1.0; target.layout.len as usize],
             sides: self.rng.chance(10).then(skipping).map(Box::new),
@@ -98,7 +99,7 @@ impl World {
         });
     }
 
-    fn random_answer(&mut self, samples: u64) -> SendResult {
+    fn random_response(&mut self, samples: u64) -> SendResult {
         match self.rng.below(11) {
             0 => SendResult::TimedOut,
             1 => SendResult::Unreached("connection refused".to_owned()),
@@ -117,15 +118,16 @@ impl World {
     fn step(&mut self, faults_percent: u64) {
         self.now_ms += self.rng.below(2_000);
         let now = now_of(self.now_ms);
-        for Outgoing { request, .. } in std::mem::take(&mut self.in_flight) {
-            let answer = match self.rng.chance(faults_percent) {
-                true => self.random_answer(request.samples.into()),
+        for OutgoingRequest { request, .. } in std::mem::take(&mut self.in_flight) {
+            let response = match self.rng.chance(faults_percent) {
+                true => self.random_response(request.samples.into()),
                 false => written(204, "", request.samples.into()),
             };
-            self.queue.on_result(request.id, &answer, 1_000, now);
+            self.queue.on_result(request.id, &response, 1_000, now);
         }
         let free = self.queue.requests_free(4);
-        (self.queue).poll(&mut self.log, now, free, &mut self.in_flight);
+        self.queue
+            .poll(&mut self.wal, now, free, &mut self.in_flight);
         self.save_parts();
     }
 
@@ -140,42 +142,44 @@ impl World {
         let cursor = self.queue.cursor();
         self.in_flight.clear();
         self.parts.clear();
-        self.log.segment += 1;
-        self.queue = start(&self.endpoint, cursor, self.log.end(), self.now_ms);
+        self.wal.segment += 1;
+        self.queue = start(&self.endpoint, cursor, self.wal.end(), self.now_ms);
         let found = self
-            .log
+            .wal
             .entries
             .iter()
-            .filter(|one| one.position >= cursor.0);
-        self.logged = found.map(|one| u64::from(positions(&one.scrape))).sum();
+            .filter(|entry| entry.position >= cursor.0);
+        self.logged = found.map(|entry| u64::from(positions(&entry.scrape))).sum();
     }
 
-    /// Deletes the whole log, and counts the records that were in no request, as a cap does. The
+    /// Deletes the whole WAL, and counts the records that were in no request, as a cap does. The
     /// queue counts its batches and the records that it has begun. Those two can miss or overlap in
     /// what was filtered or has just been held. Returns how much at most, which `Ledger` mends.
     fn cut(&mut self) -> (u64, u64) {
         let (low_water, highest_sent) = self.queue.cursor();
-        let (mut begun, mut unsent) = (0, 0);
-        for one in self
-            .log
+        let mut begun = 0;
+        let mut unsent = 0;
+        for entry in self
+            .wal
             .entries
             .drain(..)
-            .filter(|one| one.position >= low_water)
+            .filter(|entry| entry.position >= low_water)
         {
-            let by_cursor = one.position >= highest_sent;
-            match is_unsent(&self.parts, &one.scrape.target, one.position, by_cursor) {
-                true => unsent += u64::from(positions(&one.scrape)),
-                false => begun += u64::from(positions(&one.scrape)),
+            let by_cursor = entry.position >= highest_sent;
+            match is_unsent(&self.parts, &entry.scrape.target, entry.position, by_cursor) {
+                true => unsent += u64::from(positions(&entry.scrape)),
+                false => begun += u64::from(positions(&entry.scrape)),
             }
         }
-        self.log.segment += 1;
-        (self.queue).lose_by(self.log.end(), Cause::DiskUsage, unsent);
+        self.wal.segment += 1;
+        self.queue
+            .skip_deleted(self.wal.end(), Cause::DiskUsage, unsent);
         (begun, unsent)
     }
 
-    fn books(&self) -> Books {
+    fn books(&self) -> SampleAccounts {
         let more = self.queue.routing_stats(now_of(self.now_ms));
-        Books::of(&self.queue.stats(), &more)
+        SampleAccounts::of(&self.queue.stats(), &more)
     }
 }
 
@@ -197,19 +201,23 @@ proptest! {
 
     #[test]
     fn every_logged_sample_is_in_one_account(seed: u64) {
-        let (mut world, targets) = (World::new(seed), targets());
+        let mut world = World::new(seed);
+let targets = targets();
         let faults_percent = [0, 10, 40, 90][world.rng.below(4) as usize];
         let is_capped = world.rng.chance(30);
-        let (mut missed_max, mut twice_max) = (0, 0);
+        let mut missed_max = 0;
+let mut twice_max = 0;
         for _ in 0..150 {
             match world.rng.below(100) {
                 0 => {
                     world.restart();
-                    (missed_max, twice_max) = (0, 0);
+                    missed_max = 0;
+                    twice_max = 0;
                 }
                 1 if is_capped => {
                     let (begun, unsent) = world.cut();
-                    (missed_max, twice_max) = (missed_max + begun, twice_max + unsent);
+                    missed_max += begun;
+                    twice_max += unsent;
                 }
                 2..50 => {
                     let target = &targets[world.rng.below(5) as usize];
@@ -233,16 +241,17 @@ fn a_cap_counts_the_rest_of_a_record_that_was_begun() {
     for has_tenants in [false, true] {
         let mut world = World::of(with_tenants(small(), has_tenants), Rng(1));
         for _ in 0..2 {
-            world.log.append(Scrape {
+            world.wal.append(Scrape {
                 timestamp_ms: now_of(0).unix_ms,
                 values: vec![1.0; 95],
                 ..target(0, 95)
             });
         }
         for second in 0..5 {
-            let (now, mut requests) = (now_of(second * 1_000), Vec::new());
-            world.queue.poll(&mut world.log, now, 1, &mut requests);
-            for Outgoing { request, .. } in requests {
+            let now = now_of(second * 1_000);
+            let mut requests = Vec::new();
+            world.queue.poll(&mut world.wal, now, 1, &mut requests);
+            for OutgoingRequest { request, .. } in requests {
                 let queue = &mut world.queue;
                 queue.on_result(request.id, &status(503, ""), 1_000, now);
             }
@@ -255,25 +264,29 @@ fn a_cap_counts_the_rest_of_a_record_that_was_begun() {
 
 #[test]
 fn only_a_duplicate_proves_an_arrival_and_what_cannot_have_been_sent_is_lost() {
-    let (duplicate, older) = ("duplicate sample for timestamp", "out of order sample");
+    let duplicate = "duplicate sample for timestamp";
+    let older = "out of order sample";
     for (text, may_be_sent, accounts) in [
         (duplicate, true, (1, 0, 0)),
         (older, true, (0, 1, 0)),
         (older, false, (0, 0, 1)),
     ] {
         let mut world = World::new(1);
-        let begin = world.log.end();
-        world.log.append(Scrape {
+        let begin = world.wal.end();
+        world.wal.append(Scrape {
             values: vec![1.0],
             ..targets().remove(0)
         });
-        let sent_end = if may_be_sent { world.log.end() } else { begin };
+        let sent_end = if may_be_sent { world.wal.end() } else { begin };
         world.queue = start(&small(), (begin, begin), sent_end, 0);
         for second in 0..200 {
-            let (now, mut requests) = (now_of(second * 1_000), Vec::new());
-            world.queue.poll(&mut world.log, now, 1, &mut requests);
-            for Outgoing { request, .. } in requests {
-                (world.queue).on_result(request.id, &status(400, text), 1_000, now);
+            let now = now_of(second * 1_000);
+            let mut requests = Vec::new();
+            world.queue.poll(&mut world.wal, now, 1, &mut requests);
+            for OutgoingRequest { request, .. } in requests {
+                world
+                    .queue
+                    .on_result(request.id, &status(400, text), 1_000, now);
             }
         }
         let books = world.books();

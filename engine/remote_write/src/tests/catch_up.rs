@@ -1,11 +1,11 @@
-//! Sends a backlog of changing series from a real log through crashes, refusals, lost responses and
+//! Sends a backlog of changing series from a real WAL through crashes, refusals, lost responses and
 //! handovers, and checks what a receiver like Prometheus has stored in the end.
 
 use super::bench::{Rng, Source, now_of, queue_options, series_of, source, status};
 use super::decode::{decode_as_sent, decode_body};
-use super::log::{dir, write_out};
 use super::model::{endpoint, layout, route};
 use super::simulation::{Receiver, Stored};
+use super::wal::{dir, write_out};
 use crate::read::from_log::EndpointReader;
 use crate::{Request, SendResult, ShardQueue};
 use proptest::prelude::*;
@@ -36,7 +36,9 @@ impl Changing {
     /// The next scrape, in which each series changes with a chance of `percent`.
     fn scrape(&mut self, rng: &mut Rng, percent: u64, at_ms: i64, logged: &mut Stored) -> Scrape {
         let target = self.sources[0].target.clone();
-        let (mut runs, mut stale, mut values) = (Vec::<Run>::new(), Vec::new(), Vec::new());
+        let mut runs = Vec::<Run>::new();
+        let mut stale = Vec::new();
+        let mut values = Vec::new();
         for (index, place) in self.places.iter_mut().enumerate() {
             let before = *place;
             // The first series stays, as `up` does.
@@ -46,7 +48,8 @@ impl Changing {
             let Some(source) = place.or(before) else {
                 continue;
             };
-            let (block, from) = (self.sources[source].block.clone(), index as u32);
+            let block = self.sources[source].block.clone();
+            let from = index as u32;
             let to = from + 1;
             let mut bits = STALE_NAN_BITS;
             if place.is_some() {
@@ -76,7 +79,7 @@ impl Changing {
 struct World {
     rng: Rng,
     storage: Arc<MemoryStorage>,
-    log: ShardLog,
+    wal: ShardLog,
     route: Arc<Route>,
     queue: ShardQueue,
     reader: EndpointReader,
@@ -99,14 +102,14 @@ impl World {
             salt: rng.below(100),
             ..LogOptions::default()
         };
-        let log = ShardLog::new(options, 1);
+        let wal = ShardLog::new(options, 1);
         let targets = (0..).zip(lens).map(|(key, len)| Changing::new(key, len));
         Self {
             rng,
-            queue: new_queue((log.end(), log.end()), log.end(), 0),
+            queue: new_queue((wal.end(), wal.end()), wal.end(), 0),
             reader: EndpointReader::new("test", storage.clone(), dir().into()),
             storage,
-            log,
+            wal,
             route: route("test"),
             targets: targets.collect(),
             now_ms: 1_000_000,
@@ -127,20 +130,18 @@ impl World {
             for target in &mut self.targets {
                 let mut scrape = target.scrape(&mut self.rng, percent, now_ms, &mut self.logged);
                 scrape.route = self.route.clone();
-                self.log.append(Arc::new(scrape), now_ms);
-                write_out(&mut self.log, &self.storage, now_ms);
+                self.wal.append(Arc::new(scrape), now_ms);
+                write_out(&mut self.wal, &self.storage, now_ms);
             }
         }
     }
 
-    /// Polls, and answers some of the requests in flight. Returns whether everything is sent.
+    /// Polls, and responds to some of the requests in flight. Returns whether everything is sent.
     fn step(&mut self, faults_percent: u64) -> bool {
         self.now_ms += 100;
-        let (now, free) = (
-            now_of(self.now_ms),
-            REQUESTS_MAX - self.in_flight.len() as u32,
-        );
-        let source = &mut self.reader.over(&self.log);
+        let now = now_of(self.now_ms);
+        let free = REQUESTS_MAX - self.in_flight.len() as u32;
+        let source = &mut self.reader.over(&self.wal);
         let polled = self.queue.poll(source, now, free, &mut self.in_flight);
         for request in std::mem::take(&mut self.in_flight) {
             if self.rng.chance(30) {
@@ -149,17 +150,17 @@ impl World {
             }
             assert!(request.samples <= SAMPLES_MAX);
             self.fields += decode_as_sent(&request.body).series.len();
-            let mut answer = status(503, "");
+            let mut response = status(503, "");
             if !self.rng.chance(faults_percent) {
                 let series = decode_body(&request.body).series;
                 assert_eq!(series.len(), request.samples as usize);
                 let (code, reason) = self.receiver.take(request.form, &series);
-                answer = match self.rng.chance(faults_percent) {
+                response = match self.rng.chance(faults_percent) {
                     true => SendResult::Failed("lost".to_owned()),
                     false => status(code, reason),
                 };
             }
-            self.queue.on_result(request.id, &answer, 1_000, now);
+            self.queue.on_result(request.id, &response, 1_000, now);
         }
         polled.at_end && self.queue.is_drained()
     }
@@ -167,10 +168,11 @@ impl World {
     fn crash(&mut self, saved: (Position, Position)) {
         for request in std::mem::take(&mut self.in_flight) {
             if self.rng.chance(50) {
-                (self.receiver).take(request.form, &decode_body(&request.body).series);
+                self.receiver
+                    .take(request.form, &decode_body(&request.body).series);
             }
         }
-        self.queue = new_queue(saved, self.log.end(), self.now_ms);
+        self.queue = new_queue(saved, self.wal.end(), self.now_ms);
         self.reader = EndpointReader::new("test", self.storage.clone(), dir().into());
     }
 
@@ -186,7 +188,7 @@ fn new_queue(cursor: (Position, Position), run_start: Position, now_ms: u64) -> 
     endpoint.queue.backoff_max_ms = 200;
     let mut options = queue_options(endpoint, cursor, run_start);
     options.isolation_requests_per_s = 1_000.0;
-    ShardQueue::new(options, now_of(now_ms))
+    ShardQueue::open(options, now_of(now_ms))
 }
 
 fn samples(stored: &Stored) -> usize {
@@ -225,7 +227,7 @@ fn simulate(seed: u64, has_overtaken: bool) -> Result<(), TestCaseError> {
                 world.crash(saved);
                 has_crashed = true;
             }
-            1 if !world.queue.is_holding() => world.queue.hold(1, &[0], world.log.end()),
+            1 if !world.queue.is_holding() => world.queue.hold(1, &[0], world.wal.end()),
             2..8 => world.queue.let_go(1),
             8..12 if rounds_left > 0 => {
                 world.scrape_all(1, percent);
@@ -242,7 +244,7 @@ fn simulate(seed: u64, has_overtaken: bool) -> Result<(), TestCaseError> {
     }
     if has_bad_series && (has_crashed || faults_percent > 0) {
         // Scrapes that come twice can use up the credit that the search in their target needs.
-        for (series, all) in world.logged.iter_mut().filter(|it| it.0[1].1 == "t0") {
+        for (series, all) in world.logged.iter_mut().filter(|entry| entry.0[1].1 == "t0") {
             let stored = world.receiver.stored.entry(series.clone()).or_default();
             all.retain(|sample| stored.contains(sample));
         }
@@ -302,13 +304,14 @@ fn records_that_are_damaged_while_outlined_are_reported_and_the_rest_is_sent() {
     world.step(0);
     let path = dir().join(format!("{:020}.wal", 1));
     // Outlines do not keep the records' bytes, so this is noticed when they are read.
-    let middle = u64::from(world.log.end().offset) * 2 / 3;
+    let middle = u64::from(world.wal.end().offset) * 2 / 3;
     world.storage.write_at(&path, middle, &[0xff; 900]).unwrap();
     // The window of the reader that has made the outlines still has the bytes as they were.
     world.reader = EndpointReader::new("test", world.storage.clone(), dir().into());
     world.finish();
     assert!(!world.reader.take_damage().is_empty());
-    let (stored, logged) = (&world.receiver.stored, &world.logged);
+    let stored = &world.receiver.stored;
+    let logged = &world.logged;
     assert!((samples(logged) * 9 / 10..samples(logged)).contains(&samples(stored)));
     for (series, own) in stored {
         assert!(own.iter().all(|sample| logged[series].contains(sample)));
@@ -330,7 +333,7 @@ fn damaged_labels_are_reported_once_for_each_record() {
     world.reader = EndpointReader::new("test", world.storage.clone(), dir().into());
     world.finish();
     let damage = world.reader.take_damage();
-    let mut starts = Vec::from_iter(damage.iter().map(|one| one.from));
+    let mut starts = Vec::from_iter(damage.iter().map(|damage| damage.from));
     starts.sort_unstable();
     starts.dedup();
     assert!(
@@ -342,10 +345,11 @@ fn damaged_labels_are_reported_once_for_each_record() {
 #[test]
 fn outlined_records_wait_for_a_file_that_is_away() {
     let mut world = World::new(Rng(3), [6; 20].into_iter(), 1 << 20);
-    world.log.set_watched();
+    world.wal.set_watched();
     world.scrape_all(12, 0);
     world.step(0);
-    let (path, away) = (dir().join(format!("{:020}.wal", 1)), dir().join("away"));
+    let path = dir().join(format!("{:020}.wal", 1));
+    let away = dir().join("away");
     world.storage.rename(&path, &away).unwrap();
     world.reader = EndpointReader::new("test", world.storage.clone(), dir().into());
     assert!(!(0..50).any(|_| world.step(0)));

@@ -57,7 +57,9 @@ impl Batch {
 
     /// Lets the dictionary take the scrape's series. The request must be empty.
     pub(super) fn make_common(&mut self, scrape: &Scrape) {
-        (self.requests.iter_mut()).for_each(|request| make_common(request, scrape));
+        self.requests
+            .iter_mut()
+            .for_each(|request| make_common(request, scrape));
     }
 
     /// Ends the request and checks both bodies. Returns the uncompressed, snappy and zstd sizes.
@@ -140,7 +142,8 @@ proptest! {
                     of_a_replica(&of_another(plain, value, -*later_ms), 0, 0),
                 ];
                 for scrape in &like {
-                    let (mut at, total) = (0, positions(scrape));
+                    let mut at = 0;
+let total = positions(scrape);
                     while at < total {
                         let to = total.min(at.saturating_add(slice));
                         at = batch.add(scrape, at..to, options).end;
@@ -148,7 +151,7 @@ proptest! {
                 }
             }
             batch.finish();
-            plains.iter().for_each(|one| batch.make_common(&one.0.scrape));
+            plains.iter().for_each(|plain| batch.make_common(&plain.0.scrape));
         }
     }
 
@@ -172,7 +175,8 @@ proptest! {
         entries in prop::collection::vec(prop::collection::vec(0xf7_u8..0xfb, 0..40), 1..8),
         labels in prop::collection::vec(label_map(0..5), 1..4),
     ) {
-        let (mut bytes, mut ends) = (Vec::new(), Vec::new());
+        let mut bytes = Vec::new();
+let mut ends = Vec::new();
         for own in entries {
             bytes.extend(own);
             ends.push(BlockEntry { bytes_end: bytes.len() as u32, holes_end: 0 });
@@ -222,7 +226,8 @@ proptest! {
         batch.make_common(&scrape(0, &[("instance", "a"), ("job", "node")], &kinds[1]));
         let mut values = vec![7.0; 1_500];
         for (kind, instance, later, changed, bits) in steps {
-            let (key, instance) = (instance.into(), format!("host-{instance:06}.example:9100"));
+            let key = instance.into();
+let instance = format!("host-{instance:06}.example:9100");
             for (value, at) in values.iter_mut().zip(0..) {
                 let is_changed = changed.rotate_left(at) & 7 == 0;
                 // Keep only a varying number of high bits, so that some values have few non-zero
@@ -244,7 +249,9 @@ proptest! {
 
 /// The block without the series for which `is_dropped` holds, as write relabelling leaves it.
 fn without(block: &Block, is_dropped: impl Fn(u32) -> bool) -> Arc<Block> {
-    let (mut bytes, mut entries, mut holes) = (Vec::new(), Vec::new(), Vec::new());
+    let mut bytes = Vec::new();
+    let mut entries = Vec::new();
+    let mut holes = Vec::new();
     let block = block.labels.get();
     for entry in (0..).take(block.entries.len()) {
         let (own, own_holes) = block.entry(entry);
@@ -310,7 +317,8 @@ proptest! {
             scrape.values = (0..layout.len)
                 .map(|n| f64::from((changed.rotate_left(n) as u32 & 1) * (n + round)))
                 .collect();
-            let (mut at, mut cuts) = (0, cuts.iter().cycle());
+            let mut at = 0;
+let mut cuts = cuts.iter().cycle();
             while at < layout.len {
                 let to = layout.len.min(at + cuts.next().unwrap());
                 at = batch.add(&scrape, at..to, options).end;
@@ -384,13 +392,14 @@ proptest! {
         let mut scrapes = Vec::new();
         for (key, ([lacks, dropped, bits], instance, pod, cut, later)) in (0..).zip(hosts) {
             let has = |(at, _): &(u32, &LabelMap)| lacks.rotate_left(*at) & 7 != 7;
-            let series = Vec::from_iter((0..).zip(&program).filter(has).map(|one| one.1.clone()));
+            let series =
+                Vec::from_iter((0..).zip(&program).filter(has).map(|entry| entry.1.clone()));
             let parts = <[_; 2]>::from(series.split_at(cut.min(series.len())));
             let parts = parts.into_iter().filter(|part| !part.is_empty());
             let is_dropped = |entry| dropped.rotate_left(entry) & 15 == 15;
             let runs = parts.map(|part| whole(&without(&block(&names, part, &[]), is_dropped)));
             let layout = layout(&Vec::from_iter(runs));
-            // A damaged log may have a target that lacks a label of its series.
+            // A damaged WAL may have a target that lacks a label of its series.
             let labels = [("instance", &*instance), ("job", "a"), ("pod", &*pod)];
             let mut scrape = scrape(key, &labels[..if bits % 11 == 0 { 2 } else { 3 }], &layout);
             scrape.timestamp_ms += (1 << later) / 16;

@@ -89,14 +89,16 @@ fn the_dictionary_knows_series_in_any_common_block_and_goes_with_them() {
 #[test]
 fn the_labels_of_a_host_are_not_read_after_their_second_use_with_or_without_timestamps() {
     for has_timestamps in [false, true] {
-        let (mut scrape, reads) = (host(1, "eu"), Arc::new(AtomicUsize::new(0)));
+        let mut scrape = host(1, "eu");
+        let reads = Arc::new(AtomicUsize::new(0));
         let counted = |run: &Run| {
             let reads = reads.clone();
-            let labels = run.block.labels.changed(Box::new(move |own| {
+            let labels = run.block.labels.transformed(Box::new(move |labels| {
                 reads.fetch_add(1, Relaxed);
-                own.clone()
+                labels.clone()
             }));
-            let (id, families) = (run.block.id, Box::default());
+            let id = run.block.id;
+            let families = Box::default();
             whole(&Arc::new(Block {
                 id,
                 labels,
@@ -104,7 +106,8 @@ fn the_labels_of_a_host_are_not_read_after_their_second_use_with_or_without_time
             }))
         };
         scrape.layout = layout(&Vec::from_iter(scrape.layout.runs.iter().map(counted)));
-        let (target, all) = (TargetLabels::new(&scrape.target), 0..scrape.layout.len);
+        let target = TargetLabels::new(&scrape.target);
+        let all = 0..scrape.layout.len;
         let mut request = OpenRequest::new(Form::v1(Compression::Zstd));
         for round in 0..9 {
             scrape.timestamp_ms += 15_000;
@@ -122,7 +125,7 @@ fn the_labels_of_a_host_are_not_read_after_their_second_use_with_or_without_time
             let raw = uncompress(&body, Compression::Zstd);
             let library = Compressor::new().compress(&raw, Compression::Zstd);
             assert!(round < 2 || body.len() < library.len() * 11 / 10);
-            // A batch that has no room asks for the same scrape once more.
+            // A batch that has no space asks for the same scrape once more.
             request.encode(&scrape, &target, all.clone(), Options::default(), |_| {
                 Template::default()
             });
@@ -183,7 +186,9 @@ fn two_endpoints_do_not_keep_each_other_s_blocks_alive() {
         send(batch, &vec![one.clone(); 5]);
     }
     drop(one);
-    (batches.iter_mut()).for_each(|batch| batch.requests.iter_mut().for_each(OpenRequest::sweep));
+    batches
+        .iter_mut()
+        .for_each(|batch| batch.requests.iter_mut().for_each(OpenRequest::sweep));
     assert_eq!(block.strong_count(), 0);
 }
 
@@ -274,7 +279,8 @@ fn the_dictionary_serves_on_after_gigabytes() {
     scrapes
         .iter()
         .for_each(|scrape| make_common(&mut request, scrape));
-    let (mut total, mut bodies) = (0, Vec::new());
+    let mut total = 0;
+    let mut bodies = Vec::new();
     while total < 5 << 29 {
         for (scrape, labels) in scrapes.iter().zip(&labels) {
             let all = 0..scrape.layout.len;

@@ -29,13 +29,13 @@ pub(super) struct TimeSeries {
 
 impl TimeSeries {
     fn checked(self) -> Self {
-        let sorted = self.labels.is_sorted_by(|one, next| one.0 < next.0);
+        let sorted = self.labels.is_sorted_by(|label, next| label.0 < next.0);
         assert!(sorted, "labels unsorted or repeated: {:?}", self.labels);
         assert!(!self.labels.is_empty());
         for label in self
             .exemplars
             .iter()
-            .flat_map(|one| &one.labels)
+            .flat_map(|exemplar| &exemplar.labels)
             .chain(&self.labels)
         {
             assert!(!label.0.is_empty() && !label.1.is_empty(), "{label:?}");
@@ -47,13 +47,13 @@ impl TimeSeries {
 /// Decodes an uncompressed request.
 pub(super) fn decode(raw: &[u8]) -> WriteRequest {
     let request = write_request::decode(raw).unwrap();
-    let mut histograms = request.series.iter().flat_map(|one| &one.histograms);
-    assert!(histograms.all(|one| !one.numbers.contains_key(&START)));
-    let series = request.series.into_iter().map(|one| TimeSeries {
-        labels: one.labels,
-        samples: one.samples,
-        exemplars: one.exemplars,
-        histograms: one.encoded_histograms,
+    let mut histograms = request.series.iter().flat_map(|series| &series.histograms);
+    assert!(histograms.all(|histogram| !histogram.numbers.contains_key(&START)));
+    let series = request.series.into_iter().map(|series| TimeSeries {
+        labels: series.labels,
+        samples: series.samples,
+        exemplars: series.exemplars,
+        histograms: series.encoded_histograms,
     });
     WriteRequest {
         series: series.map(TimeSeries::checked).collect(),
@@ -64,32 +64,34 @@ pub(super) fn decode(raw: &[u8]) -> WriteRequest {
 
 /// Decodes an uncompressed 2.0 request, and also returns its symbol table.
 pub(super) fn decode_v2(raw: &[u8]) -> (WriteRequest, Vec<String>) {
-    let (sent, mut request) = (
-        write_request_v2::decode(raw).unwrap(),
-        WriteRequest::default(),
-    );
+    let sent = write_request_v2::decode(raw).unwrap();
+    let mut request = WriteRequest::default();
     assert_eq!(sent.bad_refs(), 0);
-    for (index, one) in sent.series.iter().enumerate() {
-        let start = match (&one.samples[..], &one.histograms[..]) {
+    for (index, series) in sent.series.iter().enumerate() {
+        let start = match (&series.samples[..], &series.histograms[..]) {
             ([(_, _, start)], []) => *start,
             ([], [histogram]) => histogram.numbers.get(&START).map_or(0, |ms| *ms as i64),
-            _ => panic!("not one sample: {one:?}"),
+            _ => panic!("not one sample: {series:?}"),
         };
         request
             .starts
             .extend((start != 0).then_some((index, start)));
-        let exemplars = one.exemplars.iter().map(|one| Exemplar {
-            labels: sent.resolve(&one.labels_refs),
-            value: f64::from_bits(one.value_bits.unwrap_or(0)),
-            timestamp_ms: one.timestamp_ms.unwrap_or(0),
+        let exemplars = series.exemplars.iter().map(|exemplar| Exemplar {
+            labels: sent.resolve(&exemplar.labels_refs),
+            value: f64::from_bits(exemplar.value_bits.unwrap_or(0)),
+            timestamp_ms: exemplar.timestamp_ms.unwrap_or(0),
         });
         request.series.push(TimeSeries::checked(TimeSeries {
-            labels: sent.labels(one),
-            samples: one.samples.iter().map(|one| (one.0, one.1)).collect(),
+            labels: sent.labels(series),
+            samples: series
+                .samples
+                .iter()
+                .map(|sample| (sample.0, sample.1))
+                .collect(),
             exemplars: exemplars.collect(),
-            histograms: one.encoded_histograms.clone(),
+            histograms: series.encoded_histograms.clone(),
         }));
-        let (kind, help, unit) = one.metadata.unwrap_or_default();
+        let (kind, help, unit) = series.metadata.unwrap_or_default();
         let [name, help, unit] = [0, help, unit].map(|at| sent.symbol(at).to_owned());
         request.metadata.push(Metadata {
             kind,
@@ -117,16 +119,16 @@ pub(super) fn decode_any(raw: &[u8]) -> WriteRequest {
 /// Like `decode_as_sent`, but a series with several samples becomes one series for each.
 pub(super) fn decode_body(body: &[u8]) -> WriteRequest {
     let mut request = decode_as_sent(body);
-    for one in std::mem::take(&mut request.series) {
-        if one.samples.len() < 2 {
-            request.series.push(one);
+    for series in std::mem::take(&mut request.series) {
+        if series.samples.len() < 2 {
+            request.series.push(series);
             continue;
         }
         request
             .series
-            .extend(one.samples.iter().map(|sample| TimeSeries {
+            .extend(series.samples.iter().map(|sample| TimeSeries {
                 samples: vec![*sample],
-                ..one.clone()
+                ..series.clone()
             }));
     }
     request
@@ -143,10 +145,11 @@ pub(super) fn decode_as_sent(body: &[u8]) -> WriteRequest {
 /// Like `decode_body`, without the canary.
 pub(crate) fn decode_scraped(body: &[u8]) -> WriteRequest {
     let mut request = decode_body(body);
-    request.series.retain(|one| {
-        one.labels
+    request.series.retain(|series| {
+        series
+            .labels
             .iter()
-            .all(|(_, value)| value != crate::encode::canary::NAME)
+            .all(|(_, value)| value != crate::encode::canary::CANARY_NAME)
     });
     request
 }

@@ -118,10 +118,8 @@ fn send_all(
     scrapes: &[&Scrape],
 ) -> Vec<TimeSeries> {
     for scrape in scrapes {
-        let (known, all) = (
-            deriver.target_of(scrape, Default::default()),
-            0..positions(scrape),
-        );
+        let known = deriver.target_of(scrape, Default::default());
+        let all = 0..positions(scrape);
         request.encode(scrape, &known.labels, all, Options::default(), |block| {
             Template {
                 references: deriver.references(block, &known, None),
@@ -142,7 +140,8 @@ fn send_all(
 }
 
 fn forms() -> [Form; 3] {
-    let (snappy, zstd) = (Compression::Snappy, Compression::Zstd);
+    let snappy = Compression::Snappy;
+    let zstd = Compression::Zstd;
     [Form::v1(snappy), Form::v1(zstd), Form::v2(snappy)]
 }
 
@@ -150,7 +149,7 @@ fn deriver(external: &LabelMap, rules: &Rules) -> Deriver {
     let mut endpoint = endpoint();
     endpoint.external_labels = Labels::from_pairs(external.clone());
     endpoint.write_relabel_configs = rules.clone();
-    Deriver::new(&endpoint)
+    Deriver::for_endpoint(&endpoint)
 }
 
 proptest! {
@@ -165,7 +164,8 @@ proptest! {
         form in prop::sample::select(forms().to_vec()),
     ) {
         let rules = Rules::new(rules).unwrap();
-        let (mut of_queue, mut request) = (deriver(&external, &rules), OpenRequest::new(form));
+        let mut of_queue = deriver(&external, &rules);
+let mut request = OpenRequest::new(form);
         let mut deriver = deriver(&external, &rules);
         let expected = model(&plain, &external, &rules);
         let (series, counts) = send(&mut deriver, &plain.scrape);
@@ -251,7 +251,8 @@ fn a_queue_keeps_equal_results_once_although_rules_read_and_copy_instance() {
         rule(Action::Replace, &["instance"], "(.*)", "address"),
         rule(Action::Replace, &["instance"], "(.*):.*", "instance"),
     ]);
-    let (rules, external) = (rules.unwrap(), map(&[("cluster", "eu")]));
+    let rules = rules.unwrap();
+    let external = map(&[("cluster", "eu")]);
     // The last series has an `instance` of its own, as under `honor_labels`.
     let mut series = Vec::from_iter((0..300).map(|n| map(&[("__name__", &format!("m{n}"))])));
     series.push(map(&[("__name__", "m"), ("instance", "other:1")]));
@@ -266,7 +267,8 @@ fn a_queue_keeps_equal_results_once_although_rules_read_and_copy_instance() {
     let expected = Vec::from_iter(scrapes.iter().flat_map(alone));
     assert_eq!(expected.len(), 20 * 301 - 1);
     for form in forms() {
-        let (mut deriver, mut request) = (deriver(&external, &rules), OpenRequest::new(form));
+        let mut deriver = deriver(&external, &rules);
+        let mut request = OpenRequest::new(form);
         send_all(&mut deriver, &mut request, &scrapes[..1]);
         let bytes = deriver.memory_bytes();
         for _ in 0..4 {
@@ -318,7 +320,7 @@ fn nothing_stays_of_targets_that_are_gone() {
         assert_eq!(deriver.memory_bytes(), bytes);
         let again = deriver.block(&shared, &known);
         let [again, derived] =
-            [&again, &derived].map(|one| one.as_ref().map(std::sync::Arc::as_ptr));
+            [&again, &derived].map(|block| block.as_ref().map(std::sync::Arc::as_ptr));
         assert_eq!(again, derived);
     }
 }
@@ -373,7 +375,11 @@ fn a_long_target_label_that_rules_read_is_sent_but_not_copied() {
     let (series, oversized, bytes) = send_block(rule, &long);
     assert_eq!((series.len(), oversized), (200, 0));
     let label = ("long".to_owned(), long);
-    assert!(series.iter().all(|one| one.labels.last() == Some(&label)));
+    assert!(
+        series
+            .iter()
+            .all(|series| series.labels.last() == Some(&label))
+    );
     assert!(bytes < 1 << 20, "{bytes}");
 }
 

@@ -35,10 +35,10 @@ struct Case {
 }
 
 impl Case {
-    /// Logs a backlog that fits in one request, and makes its fate unknown.
+    /// Appends a backlog that fits in one request, and makes its fate unknown.
     fn new(targets: u64, has_up: bool, doubt: Doubt, has_arrived: bool) -> Self {
         let mut bench = Bench::with_search(endpoint(), 1_000.0);
-        let start = bench.log.end();
+        let start = bench.wal.end();
         let targets = Vec::from_iter((0..targets).map(|key| target(key, has_up)));
         for _ in 0..SCRAPES {
             bench.now_ms += 10_000;
@@ -46,7 +46,7 @@ impl Case {
         }
         bench.now_ms += 60_000;
         bench.queue.flush();
-        let request = bench.one();
+        let request = bench.only_request();
         let mut receiver = Receiver {
             series_max: usize::MAX,
             ..Receiver::default()
@@ -55,10 +55,10 @@ impl Case {
             receiver.take(request.form, &decode_scraped(&request.body).series);
         }
         match doubt {
-            Doubt::LostResponse => bench.answer(&request, &SendResult::TimedOut),
+            Doubt::LostResponse => bench.respond(&request, &SendResult::TimedOut),
             Doubt::Restart => {
-                let options = queue_options(endpoint(), (start, start), bench.log.end());
-                bench.queue = ShardQueue::new(options, bench.now());
+                let options = queue_options(endpoint(), (start, start), bench.wal.end());
+                bench.queue = ShardQueue::open(options, bench.now());
             }
         }
         Self { bench, receiver }
@@ -76,7 +76,7 @@ impl Case {
                     Some(text) => (400, text),
                     None => self.receiver.take(request.form, &series),
                 };
-                self.bench.answer(&request, &status(code, text));
+                self.bench.respond(&request, &status(code, text));
             }
         }
         (requests, self.receiver.stored.values().map(Vec::len).sum())
@@ -92,9 +92,10 @@ fn cases() -> impl Iterator<Item = (u64, bool, Doubt)> {
 #[test]
 fn what_had_arrived_counts_as_resent_after_few_requests() {
     for case @ (targets, has_up, doubt) in cases() {
-        let mut one = Case::new(targets, has_up, doubt, true);
-        let (requests, stored) = one.run(|_| None);
-        let (stats, records) = (one.bench.queue.stats(), SCRAPES * targets as usize);
+        let mut trial = Case::new(targets, has_up, doubt, true);
+        let (requests, stored) = trial.run(|_| None);
+        let stats = trial.bench.queue.stats();
+        let records = SCRAPES * targets as usize;
         assert_eq!(stored, 4 * records);
         assert_eq!(stats.samples_sent + stats.samples_resent, stored as u64);
         assert_eq!(stats.samples_failed(), 0, "{case:?}");
@@ -109,11 +110,11 @@ fn a_series_that_is_always_refused_takes_no_others_along() {
     for case @ (targets, has_up, doubt) in cases() {
         for text in ["out of order sample", "out of bounds"] {
             for (index, bad_targets) in [("0", 1), ("1", 1), ("3", 1), ("0", targets)] {
-                let mut one = Case::new(targets, has_up, doubt, false);
+                let mut trial = Case::new(targets, has_up, doubt, false);
                 let is_bad = |series: &TimeSeries| {
                     series.labels[1].1 == index && series.labels[2].1 < format!("t{bad_targets}")
                 };
-                let (_, stored) = one.run(|series| is_bad(series).then_some(text));
+                let (_, stored) = trial.run(|series| is_bad(series).then_some(text));
                 let valid = SCRAPES * (4 * targets - bad_targets) as usize;
                 assert_eq!(stored, valid, "{case:?} {text} {index} {bad_targets}");
             }
@@ -124,10 +125,10 @@ fn a_series_that_is_always_refused_takes_no_others_along() {
 #[test]
 fn a_scrape_that_is_too_old_takes_no_newer_ones_along() {
     for case @ (targets, has_up, doubt) in cases() {
-        let mut one = Case::new(targets, has_up, doubt, false);
-        let oldest_ms = one.bench.log.entries[0].scrape.timestamp_ms;
+        let mut trial = Case::new(targets, has_up, doubt, false);
+        let oldest_ms = trial.bench.wal.entries[0].scrape.timestamp_ms;
         let (_, stored) =
-            one.run(|series| (series.samples[0].1 == oldest_ms).then_some("out of bounds"));
+            trial.run(|series| (series.samples[0].1 == oldest_ms).then_some("out of bounds"));
         assert_eq!(stored, (SCRAPES - 1) * 4 * targets as usize, "{case:?}");
     }
 }
@@ -135,24 +136,24 @@ fn a_scrape_that_is_too_old_takes_no_newer_ones_along() {
 #[test]
 fn a_record_that_arrived_in_part_is_completed_although_repeats_are_refused() {
     for (has_up, arrived) in [(true, ["2", "3"]), (false, ["0", "3"])] {
-        let mut one = Case::new(1, has_up, Doubt::Restart, false);
-        let oldest_ms = one.bench.log.entries[0].scrape.timestamp_ms;
-        let (_, stored) = one.run(|series| {
+        let mut trial = Case::new(1, has_up, Doubt::Restart, false);
+        let oldest_ms = trial.bench.wal.entries[0].scrape.timestamp_ms;
+        let (_, stored) = trial.run(|series| {
             let is_repeat =
                 series.samples[0].1 == oldest_ms && arrived.contains(&&*series.labels[1].1);
             is_repeat.then_some("duplicate sample for timestamp")
         });
         assert_eq!(stored, SCRAPES * 4 - 2);
-        assert_eq!(one.bench.queue.stats().samples_resent, 2);
+        assert_eq!(trial.bench.queue.stats().samples_resent, 2);
     }
 }
 
 #[test]
 fn a_slot_that_another_node_has_scraped_too_takes_no_newer_ones_along() {
     for case @ (targets, has_up, doubt) in cases() {
-        let mut one = Case::new(targets, has_up, doubt, false);
-        let oldest_ms = one.bench.log.entries[0].scrape.timestamp_ms;
-        let (_, stored) = one.run(|series| {
+        let mut trial = Case::new(targets, has_up, doubt, false);
+        let oldest_ms = trial.bench.wal.entries[0].scrape.timestamp_ms;
+        let (_, stored) = trial.run(|series| {
             (series.samples[0].1 == oldest_ms).then_some("duplicate sample for timestamp")
         });
         assert_eq!(stored, (SCRAPES - 1) * 4 * targets as usize, "{case:?}");

@@ -30,7 +30,8 @@ fn series_around_the_sizes_where_their_length_grows_decode() {
             &[],
             &layout(&[whole(&block(&[], &[labels.clone(), labels], &[]))]),
         );
-        let (mut raw, target) = (Vec::new(), TargetLabels::new(&scrape.target));
+        let mut raw = Vec::new();
+        let target = TargetLabels::new(&scrape.target);
         encode(&mut raw, &scrape, &target, 0..2, exemplars(false), |_| None);
         assert_eq!(decode(&raw).series[1].labels[0].1.len(), len);
     }
@@ -66,7 +67,8 @@ proptest! {
     fn slices_together_are_the_whole(plain in plain(), len in 1_u32..5, bytes_max in 0_usize..300) {
         let total = positions(&plain.scrape);
         let (whole, _) = run(&plain, 0..total, exemplars(true));
-        let (mut raw, mut at) = (Vec::new(), 0);
+        let mut raw = Vec::new();
+let mut at = 0;
         while at < total {
             let options = Options { bytes_max, ..exemplars(true) };
             let (slice, counts) = run(&plain, at..total.min(at + len), options);
@@ -106,7 +108,7 @@ proptest! {
         prop_assert_eq!(format!("{:?}", decode(&raw).series), format!("{floats:?}"));
     }
 
-    /// The log's reader rejects a record that does not match its list of series, but the encoder
+    /// The WAL's reader rejects a record that does not match its list of series, but the encoder
     /// must handle one too.
     #[test]
     fn missing_values_and_entries_are_counted(

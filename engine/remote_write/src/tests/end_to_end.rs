@@ -1,4 +1,4 @@
-//! Sends a real log over HTTP to a receiver that fails every third request.
+//! Sends a real WAL over HTTP to a receiver that fails every third request.
 
 use super::bench::{expected_series, now_of, queue_options, source};
 use super::decode::{TimeSeries, decode_body};
@@ -38,13 +38,13 @@ struct Shard {
     queue: ShardQueue,
     reader: EndpointReader,
     requests: mpsc::Sender<ShardRequest>,
-    answers: mpsc::UnboundedReceiver<PosterReply>,
+    responses: mpsc::UnboundedReceiver<PosterReply>,
     allowance: u32,
 }
 
 impl Shard {
-    fn tick(&mut self, log: &mut ShardLog, now: Now) -> Polled {
-        while let Ok(message) = self.answers.try_recv() {
+    fn tick(&mut self, wal: &mut ShardLog, now: Now) -> Polled {
+        while let Ok(message) = self.responses.try_recv() {
             match message {
                 PosterReply::Allowance { requests, .. } => self.allowance = requests,
                 PosterReply::Ended {
@@ -57,7 +57,7 @@ impl Shard {
         let stats = self.queue.stats();
         let free = self.allowance.saturating_sub(stats.requests_in_flight);
         let mut requests = Vec::new();
-        let mut source = self.reader.over(log);
+        let mut source = self.reader.over(wal);
         let polled = self.queue.poll(&mut source, now, free, &mut requests);
         for request in requests {
             let request = ShardRequest {
@@ -68,7 +68,7 @@ impl Shard {
             self.requests.try_send(request).expect("room for all");
         }
         let (low_water, highest_sent) = self.queue.cursor();
-        log.cursors_mut().advance("test", low_water, highest_sent);
+        wal.cursors_mut().advance("test", low_water, highest_sent);
         polled
     }
 }
@@ -86,9 +86,9 @@ async fn what_is_logged_arrives_over_http() {
     endpoint.queue.batch_send_deadline_ms = 5;
     endpoint.queue.backoff_min_ms = 1;
 
-    let mut log = ShardLog::new(LogOptions::default(), 1);
-    let start = log.end();
-    log.cursors_mut().add("test", start);
+    let mut wal = ShardLog::new(LogOptions::default(), 1);
+    let start = wal.end();
+    wal.cursors_mut().add("test", start);
     let options = queue_options(endpoint.clone(), (start, start), start);
     let started = Instant::now();
     let now = || now_of(started.elapsed().as_millis() as u64);
@@ -96,10 +96,10 @@ async fn what_is_logged_arrives_over_http() {
     let reader = EndpointReader::new("test", storage, "/wal".into());
     let mut poster = start_poster(&endpoint, 1);
     let mut shard = Shard {
-        queue: ShardQueue::new(options, now()),
+        queue: ShardQueue::open(options, now()),
         reader,
         requests: poster.requests,
-        answers: poster.answers.remove(0),
+        responses: poster.responses.remove(0),
         allowance: 1,
     };
 
@@ -108,14 +108,14 @@ async fn what_is_logged_arrives_over_http() {
         for key in 0..3_u64 {
             let scrape = source(key, 1 + 4 * key as usize).scrape(turn, || turn as f64);
             expected.extend(expected_series(&scrape));
-            log.append(Arc::new(scrape), turn);
+            wal.append(Arc::new(scrape), turn);
         }
-        shard.tick(&mut log, now());
+        shard.tick(&mut wal, now());
         tokio::time::sleep(Duration::from_millis(2)).await;
     }
     shard.queue.flush();
     loop {
-        let polled = shard.tick(&mut log, now());
+        let polled = shard.tick(&mut wal, now());
         if polled.at_end && shard.queue.is_drained() {
             break;
         }
@@ -126,7 +126,7 @@ async fn what_is_logged_arrives_over_http() {
         );
         tokio::time::sleep(Duration::from_millis(1)).await;
     }
-    assert_eq!(log.cursors().get("test").unwrap().low_water, log.end());
+    assert_eq!(wal.cursors().get("test").unwrap().low_water, wal.end());
     // Samples of different targets may be reordered, but those of one series may not.
     let mut got = server.lock().unwrap().1.clone();
     got.sort_by_key(|series| series.labels.clone());

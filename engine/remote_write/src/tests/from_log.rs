@@ -1,10 +1,10 @@
-//! Runs a queue on a real log and checks that every record is sent, from memory, from files and
+//! Runs a queue on a real WAL and checks that every record is sent, from memory, from files and
 //! across restarts.
 
 use super::bench::{Rng, Source, expected_series, now_of, queue_options, source, status};
 use super::decode::{TimeSeries, decode_body};
-use super::log::{apply, dir, write_out};
 use super::model::endpoint;
+use super::wal::{apply, dir, write_out};
 use crate::read::from_log::EndpointReader;
 use crate::{Now, ShardQueue};
 use proptest::prelude::*;
@@ -32,7 +32,7 @@ fn options() -> LogOptions {
 struct World {
     rng: Rng,
     storage: Arc<MemoryStorage>,
-    log: ShardLog,
+    wal: ShardLog,
     queue: ShardQueue,
     reader: EndpointReader,
     sources: [Source; 3],
@@ -51,8 +51,8 @@ struct World {
 impl World {
     fn new(seed: u64) -> Self {
         let storage = Arc::new(MemoryStorage::new());
-        let log = ShardLog::new(options(), 1);
-        let start = log.end();
+        let wal = ShardLog::new(options(), 1);
+        let start = wal.end();
         Self {
             rng: Rng(seed),
             queue: new_queue((start, start), start),
@@ -60,7 +60,7 @@ impl World {
             storage,
             sources: [source(0, 5), source(1, 15), source(2, 25)],
             routes: [Route::new(["other", "test"]), Route::new(["other"])],
-            log,
+            wal,
             now_ms: 1_000_000,
             logged: Vec::new(),
             sent: Vec::new(),
@@ -80,18 +80,18 @@ impl World {
         if !other || self.wants_other {
             self.logged.extend(expected_series(&scrape));
         }
-        self.log.append(Arc::new(scrape), self.now_ms);
+        self.wal.append(Arc::new(scrape), self.now_ms);
     }
 
     fn write(&mut self) {
-        write_out(&mut self.log, &self.storage, self.now_ms);
+        write_out(&mut self.wal, &self.storage, self.now_ms);
     }
 
     /// Polls the queue once and acknowledges its requests.
     fn poll(&mut self) {
         let now = now_of(self.now_ms as u64);
         let mut requests = Vec::new();
-        let mut source = self.reader.over(&self.log);
+        let mut source = self.reader.over(&self.wal);
         let polled = self.queue.poll(&mut source, now, 50, &mut requests);
         self.at_end = polled.at_end;
         self.read_files |= self.reader.is_behind();
@@ -108,17 +108,17 @@ impl World {
         }
     }
 
-    /// Polls, asserts that there were no read errors, and lets the log release the acknowledged
+    /// Polls, asserts that there were no read errors, and lets the WAL release the acknowledged
     /// records.
     fn send(&mut self) {
         self.poll();
         assert!(self.reader.take_error().is_none());
         assert!(self.reader.take_damage().is_empty());
         let (low_water, highest_sent) = self.queue.cursor();
-        self.log
+        self.wal
             .cursors_mut()
             .advance("test", low_water, highest_sent);
-        self.log.release(low_water);
+        self.wal.release(low_water);
     }
 
     fn drained(mut self) -> Self {
@@ -133,10 +133,10 @@ impl World {
         panic!("not drained: {:?}", self.queue.cursor());
     }
 
-    /// Stops the log cleanly and reopens it. Its recovery is completed only after a few more
+    /// Stops the WAL cleanly and reopens it. Its recovery is completed only after a few more
     /// records have been appended.
     fn restart(&mut self) {
-        self.log.close();
+        self.wal.close();
         self.write();
         if let Some(last) = self.sent.last() {
             let record = (last.labels[1].1.clone(), last.samples[0].1);
@@ -144,15 +144,15 @@ impl World {
         }
         let first = next_segment(&*self.storage, dir()).unwrap();
         let recovered = recover(&*self.storage, dir(), first).unwrap();
-        self.log = ShardLog::new(options(), first);
-        self.queue = new_queue(self.queue.cursor(), self.log.end());
+        self.wal = ShardLog::new(options(), first);
+        self.queue = new_queue(self.queue.cursor(), self.wal.end());
         self.reader = new_reader(&self.storage);
         for _ in 0..self.rng.below(3) {
             self.append();
             self.write();
             self.send();
         }
-        self.log.adopt(recovered);
+        self.wal.adopt(recovered);
     }
 }
 
@@ -164,7 +164,7 @@ fn new_queue(cursor: (Position, Position), run_start: Position) -> ShardQueue {
     let mut endpoint = endpoint();
     endpoint.queue.samples_per_send_max = 20;
     let options = queue_options(endpoint, cursor, run_start);
-    let mut queue = ShardQueue::new(options, Now::default());
+    let mut queue = ShardQueue::open(options, Now::default());
     queue.flush();
     queue
 }
@@ -223,7 +223,7 @@ proptest! {
         let first = std::cell::Cell::new(true);
         let world = run_with(seed, [true, false], |world| {
             if first.replace(false) {
-                let end = world.log.end();
+                let end = world.wal.end();
                 world.reader.set_all_until(end);
             }
         });
@@ -247,9 +247,9 @@ fn backfill_of_unwritten_records() -> World {
     (0..5).for_each(|_| world.append());
     world.write();
     (0..5).for_each(|_| world.append());
-    let end = world.log.end();
-    world.log.release(end);
-    assert_eq!(world.log.stats().tail_records, 0);
+    let end = world.wal.end();
+    world.wal.release(end);
+    assert_eq!(world.wal.stats().tail_records, 0);
     world.reader.set_all_until(end);
     world.routes[1] = world.routes[0].clone();
     world.append();
@@ -260,9 +260,9 @@ fn backfill_of_unwritten_records() -> World {
 #[test]
 fn a_backfill_waits_for_records_that_left_memory_before_they_were_written() {
     let mut world = backfill_of_unwritten_records();
-    let writes = world.log.take_writes(world.now_ms);
+    let writes = world.wal.take_writes(world.now_ms);
     (0..20).for_each(|_| world.poll());
-    apply(writes, &mut world.log, &world.storage);
+    apply(writes, &mut world.wal, &world.storage);
     let world = world.drained();
     assert_eq!(world.sent, world.logged);
 }
@@ -270,7 +270,7 @@ fn a_backfill_waits_for_records_that_left_memory_before_they_were_written() {
 #[test]
 fn a_backfill_does_not_wait_for_a_write_that_has_failed() {
     let mut world = backfill_of_unwritten_records();
-    world.log.write_failed(WriteFailure::Io);
+    world.wal.write_failed(WriteFailure::Io);
     let world = world.drained();
     assert_eq!(world.sent.last(), world.logged.last());
 }
@@ -286,10 +286,10 @@ fn files_and_memory_are_both_read() {
 #[test]
 fn a_file_that_cannot_be_read_holds_back_and_one_that_is_gone_is_passed_over() {
     let mut world = World::new(3);
-    let begin = world.log.end();
+    let begin = world.wal.end();
     // Keep appending until the last segment has a record and is still being written, so that the
-    // log's end position is the end of its last record.
-    while world.log.stats().records < 600 || world.log.end().offset == 0 {
+    // WAL's end position is the end of its last record.
+    while world.wal.stats().records < 600 || world.wal.end().offset == 0 {
         world.now_ms += 1;
         world.append();
         world.write();
@@ -299,7 +299,7 @@ fn a_file_that_cannot_be_read_holds_back_and_one_that_is_gone_is_passed_over() {
     for _ in 0..2_000 {
         world.poll();
     }
-    assert_eq!(world.queue.cursor().0, world.log.end());
+    assert_eq!(world.queue.cursor().0, world.wal.end());
     assert_eq!(world.reader.segments_missing(), 1);
     assert!(world.reader.take_error().is_some());
     assert!(!world.sent.is_empty() && world.sent.len() < world.logged.len());
@@ -310,14 +310,15 @@ fn a_file_that_cannot_be_read_holds_back_and_one_that_is_gone_is_passed_over() {
 fn a_deleted_file_of_a_watched_log_is_waited_for_until_it_is_back_or_given_up() {
     for comes_back in [true, false] {
         let mut world = World::new(3);
-        world.log.set_watched();
-        let first = world.log.end().segment;
-        while world.log.stats().records < 600 {
+        world.wal.set_watched();
+        let first = world.wal.end().segment;
+        while world.wal.stats().records < 600 {
             world.now_ms += 1;
             world.append();
             world.write();
         }
-        let (path, away) = (dir().join(format!("{first:020}.wal")), dir().join("away"));
+        let path = dir().join(format!("{first:020}.wal"));
+        let away = dir().join("away");
         world.storage.rename(&path, &away).unwrap();
         for _ in 0..20 {
             world.poll();
@@ -325,7 +326,7 @@ fn a_deleted_file_of_a_watched_log_is_waited_for_until_it_is_back_or_given_up() 
         assert!(world.sent.is_empty() && world.reader.take_error().is_some());
         match comes_back {
             true => world.storage.rename(&away, &path).unwrap(),
-            false => assert!(world.log.segment_vanished(first) > 0),
+            false => assert!(world.wal.segment_vanished(first) > 0),
         }
         let world = world.drained();
         assert_eq!(world.reader.segments_missing(), 0);

@@ -16,7 +16,7 @@ fn arrivals(bench: &mut Bench) -> Vec<(String, i64)> {
                 let target = series.labels.last().map(|label| label.1.clone());
                 arrived.push((target.unwrap_or_default(), series.samples[0].1));
             }
-            bench.answer(&request, &status(204, ""));
+            bench.respond(&request, &status(204, ""));
         }
     }
     arrived
@@ -30,7 +30,7 @@ fn times(arrived: &[(String, i64)], target: &str) -> Vec<i64> {
 #[test]
 fn the_deletion_of_a_released_record_sends_no_other_twice() {
     let mut bench = Bench::new(small());
-    bench.queue.hold(7, &[1], bench.log.end());
+    bench.queue.hold(7, &[1], bench.wal.end());
     bench.scrape(&source(1, 1));
     for _ in 0..3 {
         bench.now_ms += 1_000;
@@ -39,7 +39,7 @@ fn the_deletion_of_a_released_record_sends_no_other_twice() {
     assert_eq!(times(&arrivals(&mut bench), "t2").len(), 3);
     bench.queue.let_go(7);
     assert!(bench.poll_with(0).is_empty());
-    let until = bench.log.entries.remove(0).end;
+    let until = bench.wal.entries.remove(0).end;
     bench.queue.lose(until, DropCause::DiskUsage, 0);
     assert_eq!(arrivals(&mut bench), [("t1".to_owned(), START_MS as i64)]);
     assert!(bench.is_done());
@@ -48,7 +48,8 @@ fn the_deletion_of_a_released_record_sends_no_other_twice() {
 #[test]
 fn held_samples_arrive_in_order_after_the_release_and_delay_no_others() {
     let mut bench = Bench::new(small());
-    let (moved, own) = (source(1, 1), source(2, 1));
+    let moved = source(1, 1);
+    let own = source(2, 1);
     let mut all = Vec::new();
     let mut scrape = |bench: &mut Bench| {
         bench.now_ms += 1_000;
@@ -58,8 +59,8 @@ fn held_samples_arrive_in_order_after_the_release_and_delay_no_others() {
     };
     // This scrape is logged before the target moves to another node and back.
     scrape(&mut bench);
-    bench.queue.hold(7, &[1], bench.log.end());
-    let held_from = bench.log.end();
+    bench.queue.hold(7, &[1], bench.wal.end());
+    let held_from = bench.wal.end();
     for _ in 0..5 {
         scrape(&mut bench);
     }
@@ -70,7 +71,7 @@ fn held_samples_arrive_in_order_after_the_release_and_delay_no_others() {
     assert!(!bench.queue.is_drained());
     // Another node has to wait for this node's held-back records only if their target has since
     // left this node.
-    let end = bench.log.end();
+    let end = bench.wal.end();
     assert!(bench.queue.has_sent(end, true, &|_| true));
     assert!(!bench.queue.has_sent(end, true, &|_| false));
 
@@ -91,8 +92,8 @@ fn held_samples_arrive_in_order_after_the_release_and_delay_no_others() {
 #[test]
 fn a_stop_does_not_wait_for_other_nodes() {
     let mut bench = Bench::new(small());
-    bench.queue.hold(1, &[1], bench.log.end());
-    let held_from = bench.log.end();
+    bench.queue.hold(1, &[1], bench.wal.end());
+    let held_from = bench.wal.end();
     bench.scrape(&source(1, 3));
     assert!(arrivals(&mut bench).is_empty());
     bench.queue.flush();
@@ -107,12 +108,12 @@ fn a_stop_does_not_wait_for_other_nodes() {
 #[test]
 fn a_resumed_wait_sends_nothing_from_before_the_cursor() {
     let mut bench = Bench::new(small());
-    let held_from = bench.log.end();
+    let held_from = bench.wal.end();
     bench.scrape(&source(1, 1));
     assert_eq!(arrivals(&mut bench).len(), 1);
 
-    let options = queue_options(small(), bench.queue.cursor(), bench.log.end());
-    bench.queue = ShardQueue::new(options, bench.now());
+    let options = queue_options(small(), bench.queue.cursor(), bench.wal.end());
+    bench.queue = ShardQueue::open(options, bench.now());
     bench.queue.hold(1, &[1], held_from);
     let scraped_ms = bench.now_ms as i64;
     bench.scrape(&source(1, 1));
@@ -125,7 +126,7 @@ fn a_resumed_wait_sends_nothing_from_before_the_cursor() {
 fn waits_may_be_resumed_in_any_order() {
     let mut bench = Bench::new(small());
     let froms = [(); 2].map(|()| {
-        let from = bench.log.end();
+        let from = bench.wal.end();
         bench.now_ms += 1_000;
         bench.scrape(&source(1, 1));
         from
@@ -160,7 +161,7 @@ proptest! {
                 match rng.below(10) {
                     0 => {
                         let key = if rng.chance(20) { EVERY_TARGET } else { key };
-                        bench.queue.hold(step, &[key], bench.log.end());
+                        bench.queue.hold(step, &[key], bench.wal.end());
                         waiting.insert(step, (key, bench.now_ms as i64));
                     }
                     1..=5 => {
@@ -181,7 +182,8 @@ proptest! {
             for request in bench.poll_with(rng.below(4) as u32) {
                 for series in decode_body(&request.body).series {
                     if series.labels[0].1 == "m0" {
-                        let (target, time) = (&series.labels[1].1, series.samples[0].1);
+                        let target = &series.labels[1].1;
+let time = series.samples[0].1;
                         for (key, came_ms) in waiting.values() {
                             let is_its = *key == EVERY_TARGET || *target == format!("t{key}");
                             let is_free = !is_its || time < *came_ms;
@@ -190,7 +192,7 @@ proptest! {
                         arrived.entry(target.clone()).or_default().push(time);
                     }
                 }
-                bench.answer(&request, &status(204, ""));
+                bench.respond(&request, &status(204, ""));
             }
         }
         bench.queue.flush();
@@ -202,6 +204,6 @@ proptest! {
         }
         prop_assert_eq!(arrived, scraped);
         prop_assert!(!bench.queue.is_holding());
-        prop_assert_eq!(bench.queue.cursor().0, bench.log.end());
+        prop_assert_eq!(bench.queue.cursor().0, bench.wal.end());
     }
 }

@@ -10,8 +10,8 @@ const TARGETS: u64 = 100;
 const SERIES: u64 = 100;
 const INTERVAL_MS: u64 = 10_000;
 const DEADLINE_MS: u64 = 1_000;
-/// Time from a request to its answer.
-const ANSWER_MS: u64 = 20;
+/// Time from a request to its response.
+const RESPONSE_MS: u64 = 20;
 
 /// Whether the receiver refuses a target's series in a given round of scrapes.
 type Refused = fn(target: u64, series: u64, round: u64) -> bool;
@@ -37,27 +37,32 @@ fn lags(refused: Refused, series: u64) -> (BTreeMap<u64, u64>, Bench) {
         let now_ms = bench.now_ms;
         for (_, request) in in_flight.extract_if(.., |(at_ms, _)| *at_ms <= now_ms) {
             let series = decode_scraped(&request.body).series;
-            let place = |one: &super::decode::TimeSeries| {
-                let target: u64 = one.labels[1].1[1..].parse().unwrap();
-                let series: u64 = name(one)[1..].parse().unwrap();
-                (target, series, one.samples[0].1 as u64)
+            let place = |time_series: &super::decode::TimeSeries| {
+                let target: u64 = time_series.labels[1].1[1..].parse().unwrap();
+                let series: u64 = name(time_series)[1..].parse().unwrap();
+                (target, series, time_series.samples[0].1 as u64)
             };
             let is_bad = |(target, series, at_ms): (u64, u64, u64)| {
                 refused(target, series, (at_ms - start_ms) / INTERVAL_MS)
             };
             if series.iter().map(place).any(is_bad) {
-                bench.answer(&request, &status(400, "label value too long"));
+                bench.respond(&request, &status(400, "label value too long"));
                 continue;
             }
             for (target, _, at_ms) in series.iter().map(place) {
                 let lag: &mut u64 = lags.entry(target).or_default();
                 *lag = (*lag).max(bench.now_ms - at_ms);
             }
-            bench.answer(&request, &status(204, ""));
+            bench.respond(&request, &status(204, ""));
         }
         let free = 8_u32.saturating_sub(in_flight.len() as u32);
-        let at_ms = bench.now_ms + ANSWER_MS;
-        in_flight.extend(bench.poll_with(free).into_iter().map(|one| (at_ms, one)));
+        let at_ms = bench.now_ms + RESPONSE_MS;
+        in_flight.extend(
+            bench
+                .poll_with(free)
+                .into_iter()
+                .map(|request| (at_ms, request)),
+        );
         bench.now_ms += 5;
     }
     (lags, bench)

@@ -1,16 +1,16 @@
-//! Tests that targets which keep failing wait in the log, also over a restart, while others go on.
+//! Tests that targets which keep failing wait in the WAL, also over a restart, while others go on.
 
 use super::bench::{START_MS, name, now_of, queue_options, series_of, source, status};
 use super::decode::{TimeSeries, decode_body, decode_scraped};
-use super::log::Log;
 use super::model::endpoint;
 use super::simulation::Receiver;
+use super::wal::Wal;
 use crate::encode::wire::put_label;
 use crate::queue::causes::Cause;
-use crate::queue::endpoint::{Asker, EndpointQueue, Event, Fronts, is_unsent};
+use crate::queue::endpoint::{EndpointQueue, Event, Waiter, Watermarks, is_unsent};
 use ringscrape_model::relabel::{Action, RuleConfig, Rules};
 use ringscrape_model::routing::Tenants;
-use ringscrape_model::settings::Endpoint;
+use ringscrape_model::settings::EndpointConfig;
 use ringscrape_wal::cursor::Part;
 use ringscrape_wal::scrape::Position;
 use xxhash_rust::xxh3::xxh3_64;
@@ -22,12 +22,12 @@ const OTHERS: usize = (TARGETS - 1) * SERIES;
 
 type IsBad = fn(&TimeSeries) -> bool;
 const NOTHING: IsBad = |_| false;
-const A_TARGET: IsBad = |one| one.labels.get(1).is_some_and(|label| label.1 == "t1");
-const A_SERIES: IsBad = |one| A_TARGET(one) && name(one) == "m3";
+const A_TARGET: IsBad = |series| series.labels.get(1).is_some_and(|label| label.1 == "t1");
+const A_SERIES: IsBad = |series| A_TARGET(series) && name(series) == "m3";
 
 struct World {
-    endpoint: Endpoint,
-    log: Log,
+    endpoint: EndpointConfig,
+    wal: Wal,
     queue: EndpointQueue,
     parts: Vec<Part>,
     receiver: Receiver,
@@ -45,14 +45,14 @@ impl World {
             default: None,
             count_max: 9,
         };
-        let endpoint =
-            endpoint().with_settings(|own| own.routing.tenants = has_tenants.then_some(tenants));
-        let log = Log::new();
-        let options = queue_options(endpoint.clone(), (log.end(), log.end()), log.end());
+        let mut endpoint = endpoint();
+        endpoint.routing.tenants = has_tenants.then_some(tenants);
+        let wal = Wal::new();
+        let options = queue_options(endpoint.clone(), (wal.end(), wal.end()), wal.end());
         Self {
             queue: EndpointQueue::new(options, &[], (Default::default(), 1), now_of(START_MS)),
             endpoint,
-            log,
+            wal,
             parts: Vec::new(),
             receiver: Receiver {
                 series_max: usize::MAX,
@@ -69,8 +69,8 @@ impl World {
     }
 
     fn restart_at(&mut self, cursor: (Position, Position)) {
-        self.log.segment += 1;
-        let options = queue_options(self.endpoint.clone(), cursor, self.log.end());
+        self.wal.segment += 1;
+        let options = queue_options(self.endpoint.clone(), cursor, self.wal.end());
         self.queue = EndpointQueue::new(
             options,
             &self.parts,
@@ -102,15 +102,17 @@ impl World {
         let is_due = (self.now_ms - START_MS).is_multiple_of(15_000);
         self.now_ms += 100;
         for key in (0..TARGETS as u64).filter(|_| is_due) {
-            self.log
+            self.wal
                 .append(source(key, SERIES).scrape(self.now_ms as i64, || 1.5));
         }
-        let (now, mut out, mut stored) = (now_of(self.now_ms), Vec::new(), Vec::new());
-        self.queue.poll(&mut self.log, now, 8, &mut out);
+        let now = now_of(self.now_ms);
+        let mut out = Vec::new();
+        let mut stored = Vec::new();
+        self.queue.poll(&mut self.wal, now, 8, &mut out);
         if let Some(parts) = self.queue.take_parts() {
             self.parts = parts;
         }
-        for request in out.into_iter().map(|one| one.request) {
+        for request in out.into_iter().map(|outgoing| outgoing.request) {
             self.requests += 1;
             let series = decode_scraped(&request.body).series;
             let (code, text) = match decode_body(&request.body).series.iter().any(is_bad) {
@@ -119,7 +121,7 @@ impl World {
             };
             assert!(code != 400 || self.may_repeat, "{text}");
             if code == 204 {
-                stored.extend(series.iter().map(|one| one.samples[0].1));
+                stored.extend(series.iter().map(|series| series.samples[0].1));
             }
             self.queue
                 .on_result(request.id, &status(code, text), 1_000, now);
@@ -159,7 +161,7 @@ fn the_others_go_on_and_what_has_failed_arrives_later() {
             world.run(19, code, is_bad);
             assert!(world.queue.stats().lag_ms(world.now_ms as i64) > 39 * 15_000);
             assert_eq!(world.run(4, code, NOTHING), 44 * TARGETS * SERIES);
-            assert_eq!(world.queue.cursor().0, world.log.end());
+            assert_eq!(world.queue.cursor().0, world.wal.end());
             assert_eq!(world.queue.stats().samples_failed(), 0);
             assert_eq!(world.parts, []);
         }
@@ -180,14 +182,14 @@ fn a_cap_counts_the_samples_of_a_held_target_once() {
     let mut world = World::new(false);
     world.run(20, 500, A_TARGET);
     world.parts.sort_by(|a, b| a.name.cmp(&b.name));
-    let deleted = world.log.entries.drain(..);
-    let unsent =
-        deleted.filter(|it| is_unsent(&world.parts, &it.scrape.target, it.position, false));
+    let deleted = world.wal.entries.drain(..);
+    let unsent = deleted
+        .filter(|entry| is_unsent(&world.parts, &entry.scrape.target, entry.position, false));
     let samples = unsent.count() * SERIES;
-    world.log.segment += 1;
+    world.wal.segment += 1;
     world
         .queue
-        .lose_by(world.log.end(), Cause::DiskUsage, samples as u64);
+        .skip_deleted(world.wal.end(), Cause::DiskUsage, samples as u64);
     assert_eq!(
         world.run(4, 500, NOTHING),
         20 * OTHERS + 4 * TARGETS * SERIES
@@ -219,22 +221,25 @@ fn a_restart_while_a_target_catches_up_repeats_no_other() {
     world.step(500, NOTHING);
     world
         .queue
-        .poll(&mut world.log, now_of(world.now_ms), 0, &mut Vec::new());
+        .poll(&mut world.wal, now_of(world.now_ms), 0, &mut Vec::new());
     world.parts = world.queue.take_parts().unwrap();
     world.restart();
     world.run(2, 500, NOTHING);
-    assert_eq!(world.run(0, 500, NOTHING), world.log.entries.len() * SERIES);
+    assert_eq!(world.run(0, 500, NOTHING), world.wal.entries.len() * SERIES);
 }
 
 #[test]
 fn a_fence_stays_closed_only_for_late_targets() {
-    let (mut former, mut next) = (World::new(false), World::new(false));
+    let mut former = World::new(false);
+    let mut next = World::new(false);
     former.run(8, 429, A_TARGET);
-    next.queue.hold(1, &[0, 1, 2], next.log.end());
+    next.queue.close_fence(1, &[0, 1, 2], next.wal.end());
     assert_eq!(next.run(2, 429, NOTHING), 2 * SERIES);
     for (rounds, targets) in [(4, TARGETS - 1), (6, TARGETS)] {
-        let lacking = former.queue.lacking(former.log.end(), true, Asker::FOR_ALL);
-        next.queue.let_go(1, &lacking.unwrap());
+        let unacknowledged = former
+            .queue
+            .unacknowledged(former.wal.end(), true, Waiter::FOR_ALL);
+        next.queue.open_fence(1, &unacknowledged.unwrap());
         assert_eq!(next.run(2, 429, NOTHING), rounds * targets * SERIES);
         former.run(4, 429, NOTHING);
     }
@@ -242,7 +247,8 @@ fn a_fence_stays_closed_only_for_late_targets() {
 
 #[test]
 fn a_forbidden_sample_is_dropped_after_a_minute_but_a_5xx_drops_none() {
-    let is_first: IsBad = |one| A_SERIES(one) && one.samples[0].1 < START_MS as i64 + 1_000;
+    let is_first: IsBad =
+        |series| A_SERIES(series) && series.samples[0].1 < START_MS as i64 + 1_000;
     for (code, has_tenants, failed) in [(403, false, 1), (403, true, 1), (500, false, 0)] {
         let mut world = World::new(has_tenants);
         world.run(4, code, is_first);
@@ -268,7 +274,9 @@ fn a_token_that_is_revoked_between_the_parts_of_a_scrape_costs_nothing() {
     world.endpoint.queue.samples_per_send_max = 5;
     world.restart();
     // Only the first half of the first scrape passes.
-    world.step(403, |one| one.labels[1].1 != "t0" || name(one) > "m4");
+    world.step(403, |series| {
+        series.labels[1].1 != "t0" || name(series) > "m4"
+    });
     assert_eq!(world.run(20, 403, |_| true), 5);
     assert_eq!(world.run(4, 403, NOTHING), 25 * TARGETS * SERIES);
 }
@@ -276,13 +284,15 @@ fn a_token_that_is_revoked_between_the_parts_of_a_scrape_costs_nothing() {
 /// The other queue is nine hours behind, and stands still.
 #[test]
 fn a_try_does_not_overtake_the_backlog_of_another_queue() {
-    let (mut slow, mut fresh, fronts) = (World::new(false), World::new(false), Fronts::default());
+    let mut slow = World::new(false);
+    let mut fresh = World::new(false);
+    let watermarks = Watermarks::default();
     fresh.now_ms += 9 * 3_600_000;
     slow.queue
-        .join(&fronts, START_MS as i64, now_of(fresh.now_ms));
+        .join_watermarks(&watermarks, START_MS as i64, now_of(fresh.now_ms));
     fresh
         .queue
-        .join(&fronts, fresh.now_ms as i64, now_of(fresh.now_ms));
+        .join_watermarks(&watermarks, fresh.now_ms as i64, now_of(fresh.now_ms));
     assert_eq!(fresh.run(5, 500, NOTHING), 0);
     assert_eq!(fresh.queue.stats().requests[2], 1);
     assert_eq!(fresh.run(3, 500, NOTHING), 8 * TARGETS * SERIES);
@@ -292,35 +302,35 @@ fn a_try_does_not_overtake_the_backlog_of_another_queue() {
 fn the_entry_of_0_2_0_for_one_series_holds_its_whole_target() {
     for has_tenants in [false, true] {
         let mut next = World::new(has_tenants);
-        next.queue.hold(1, &[0, 1, 2], next.log.end());
-        next.queue.let_go(1, &["#1.9f3a#1.77"]);
+        next.queue.close_fence(1, &[0, 1, 2], next.wal.end());
+        next.queue.open_fence(1, &["#1.9f3a#1.77"]);
         assert_eq!(next.run(2, 500, NOTHING), 2 * OTHERS);
-        next.queue.let_go(1, &[]);
+        next.queue.open_fence(1, &[]);
         assert_eq!(next.run(2, 500, NOTHING), 4 * TARGETS * SERIES);
     }
 }
 
 #[test]
-fn a_target_goes_on_waiting_when_the_other_log_names_its_whole_tenant_again() {
+fn a_target_goes_on_waiting_when_the_other_wal_names_its_whole_tenant_again() {
     let mut next = World::new(true);
-    next.queue.hold(1, &[0, 1, 2], next.log.end());
-    next.queue.let_go(1, &["#1"]);
+    next.queue.close_fence(1, &[0, 1, 2], next.wal.end());
+    next.queue.open_fence(1, &["#1"]);
     assert_eq!(next.run(2, 500, NOTHING), 2 * OTHERS);
-    next.queue.let_go(1, &["t1"]);
+    next.queue.open_fence(1, &["t1"]);
     assert_eq!(next.run(2, 500, NOTHING), 4 * OTHERS);
-    next.queue.let_go(1, &[]);
+    next.queue.open_fence(1, &[]);
     assert_eq!(next.run(2, 500, NOTHING), 6 * TARGETS * SERIES);
 }
 
 #[test]
 fn a_late_target_does_not_close_a_fence_again_for_another_tenant() {
     let mut next = World::new(true);
-    next.queue.hold(1, &[0, 1, 2], next.log.end());
-    next.queue.let_go(1, &["t1"]);
+    next.queue.close_fence(1, &[0, 1, 2], next.wal.end());
+    next.queue.open_fence(1, &["t1"]);
     assert_eq!(next.run(2, 500, NOTHING), 2 * OTHERS);
-    next.queue.let_go(1, &["t1", "#2"]);
+    next.queue.open_fence(1, &["t1", "#2"]);
     assert_eq!(next.run(2, 500, NOTHING), 4 * OTHERS);
-    next.queue.let_go(1, &[]);
+    next.queue.open_fence(1, &[]);
     assert_eq!(next.run(2, 500, NOTHING), 6 * TARGETS * SERIES);
 }
 
@@ -328,15 +338,15 @@ fn a_late_target_does_not_close_a_fence_again_for_another_tenant() {
 fn a_target_that_waits_for_a_late_one_lacks_although_it_is_still_scraped_here() {
     for has_tenants in [false, true] {
         let mut next = World::new(has_tenants);
-        next.queue.hold(1, &[0, 1, 2], next.log.end());
-        next.queue.let_go(1, &["#1"]);
+        next.queue.close_fence(1, &[0, 1, 2], next.wal.end());
+        next.queue.open_fence(1, &["#1"]);
         assert_eq!(next.run(2, 500, NOTHING), 2 * OTHERS);
-        let asker = Asker {
-            is_here: &|_| true,
-            ..Asker::FOR_ALL
+        let waiter = Waiter {
+            is_scraped_here: &|_| true,
+            ..Waiter::FOR_ALL
         };
-        let lacking = next.queue.lacking(next.log.end(), true, asker);
-        assert_eq!(lacking, Some(vec!["#1"]));
+        let unacknowledged = next.queue.unacknowledged(next.wal.end(), true, waiter);
+        assert_eq!(unacknowledged, Some(vec!["#1"]));
     }
 }
 
@@ -349,7 +359,8 @@ fn left_by_0_2_0(has_tenants: bool, rounds: usize) -> World {
     for (name, value) in series_of(1, 3) {
         put_label(&mut labels, &name, &value);
     }
-    let (first, end) = (world.log.entries[1].position, world.log.end());
+    let first = world.wal.entries[1].position;
+    let end = world.wal.end();
     let owner = if has_tenants { "target=t1 " } else { "" };
     let names = [
         format!("{owner}deferred 0 5eed 1 {:x}", xxh3_64(&labels)),
@@ -390,22 +401,25 @@ fn the_series_that_0_2_0_has_deferred_arrive_whole_also_after_more_restarts() {
 #[test]
 fn queues_keep_in_step_after_hours_in_which_all_requests_failed() {
     for (has_tenants, code) in [(false, 503), (true, 503), (false, 500), (false, 401)] {
-        let (mut worlds, fronts) = ([0, 1].map(|_| World::new(has_tenants)), Fronts::default());
+        let mut worlds = [0, 1].map(|_| World::new(has_tenants));
+        let watermarks = Watermarks::default();
         worlds[0].endpoint.queue.samples_per_send_max = 10;
         for world in &mut worlds {
             world.restart();
-            world.queue.join(&fronts, START_MS as i64, now_of(START_MS));
+            world
+                .queue
+                .join_watermarks(&watermarks, START_MS as i64, now_of(START_MS));
         }
         let mut newest_ms = 0;
         for step in 0..800 * 150 {
             let is_bad: IsBad = if step < 720 * 150 { |_| true } else { NOTHING };
-            for at_ms in worlds.iter_mut().flat_map(|one| one.step(code, is_bad)) {
+            for at_ms in worlds.iter_mut().flat_map(|world| world.step(code, is_bad)) {
                 newest_ms = at_ms.max(newest_ms);
                 assert!(newest_ms - at_ms < 3_600_000, "{code}: step {step}");
             }
         }
         assert_eq!(
-            worlds.map(|mut one| one.run(0, 503, NOTHING)),
+            worlds.map(|mut world| world.run(0, 503, NOTHING)),
             [800 * TARGETS * SERIES; 2]
         );
     }
@@ -415,11 +429,11 @@ fn queues_keep_in_step_after_hours_in_which_all_requests_failed() {
 fn a_target_that_returns_sends_its_backlog_only_up_to_its_absence() {
     let mut own = World::new(false);
     own.run(8, 500, A_TARGET);
-    own.queue.hold(1, &[1], own.log.end());
-    own.queue.let_go(1, &["#1"]);
+    own.queue.close_fence(1, &[1], own.wal.end());
+    own.queue.open_fence(1, &["#1"]);
     own.run(4, 500, A_TARGET);
     assert_eq!(own.run(4, 500, NOTHING), 16 * OTHERS + 8 * SERIES);
-    own.queue.let_go(1, &[]);
+    own.queue.open_fence(1, &[]);
     assert_eq!(own.run(2, 500, NOTHING), 18 * TARGETS * SERIES);
 }
 
@@ -448,8 +462,11 @@ fn a_rule_that_drops_the_failing_series_frees_its_target() {
 #[test]
 fn a_target_that_stays_blocked_after_a_long_outage_is_left_behind() {
     for has_tenants in [false, true] {
-        let (mut world, fronts) = (World::new(has_tenants), Fronts::default());
-        world.queue.join(&fronts, START_MS as i64, now_of(START_MS));
+        let mut world = World::new(has_tenants);
+        let watermarks = Watermarks::default();
+        world
+            .queue
+            .join_watermarks(&watermarks, START_MS as i64, now_of(START_MS));
         world.run(480, 401, |_| true);
         world.run(12, 401, A_TARGET);
         assert_eq!(world.of_others(), 492 * OTHERS, "{has_tenants}");
@@ -457,19 +474,25 @@ fn a_target_that_stays_blocked_after_a_long_outage_is_left_behind() {
 }
 
 #[test]
-fn a_tenant_that_is_forgotten_leaves_no_front_behind() {
+fn a_tenant_that_is_forgotten_leaves_no_watermark_behind() {
     for phase in 0..20 {
-        let (mut world, fronts) = (World::new(true), Fronts::default());
-        world.queue.join(&fronts, START_MS as i64, now_of(START_MS));
+        let mut world = World::new(true);
+        let watermarks = Watermarks::default();
+        world
+            .queue
+            .join_watermarks(&watermarks, START_MS as i64, now_of(START_MS));
         world.step(503, |_| true);
         // No step meets the time of a scrape again.
         world.now_ms += 20 * 60_000 + 1;
-        let has_front = |world: &World| {
-            (fronts.standings(now_of(world.now_ms)).iter()).any(|one| one.1.is_some())
+        let has_watermark = |world: &World| {
+            watermarks
+                .reports(now_of(world.now_ms))
+                .iter()
+                .any(|standing| standing.1.is_some())
         };
         (0..10 + 7 * phase).for_each(|_| drop(world.step(503, |_| true)));
-        assert!(has_front(&world));
+        assert!(has_watermark(&world));
         assert_eq!(world.run(2, 503, NOTHING), TARGETS * SERIES);
-        assert!(!has_front(&world), "{phase}");
+        assert!(!has_watermark(&world), "{phase}");
     }
 }

@@ -1,4 +1,4 @@
-//! Test model: builds log records from plain targets and series, with the samples expected for
+//! Test model: builds WAL records from plain targets and series, with the samples expected for
 //! them.
 
 use super::decode::TimeSeries;
@@ -6,7 +6,7 @@ use proptest::prelude::*;
 use ringscrape_model::labels::Labels;
 use ringscrape_model::relabel::Rules;
 use ringscrape_model::settings::{
-    CompressionChoice, Endpoint, ProtobufMessage, QueueConfig, StartAt,
+    CompressionChoice, EndpointConfig, ProtobufMessage, QueueConfig, StartAt,
 };
 use ringscrape_wal::definition::{
     Block, BlockEntry, BlockLabels, Family, Hole, Layout, Route, Run, Target,
@@ -24,8 +24,13 @@ pub(crate) fn map(pairs: &[(&str, &str)]) -> LabelMap {
         .collect()
 }
 
-pub(crate) fn endpoint() -> Endpoint {
-    Endpoint {
+pub(crate) fn endpoint() -> EndpointConfig {
+    EndpointConfig {
+        routing: Default::default(),
+        shaping: None,
+        otlp: None,
+        conversion: Default::default(),
+        former_names: Vec::new(),
         failed_request_logging: false,
         http_client: Default::default(),
         identity: "test".to_owned(),
@@ -92,14 +97,16 @@ fn field(tag: u8, content: &[u8]) -> Vec<u8> {
     bytes
 }
 
-/// Builds a log block (`Block`) from the labels of `series`. Each of `target_names` becomes a
+/// Builds a WAL block (`Block`) from the labels of `series`. Each of `target_names` becomes a
 /// placeholder for that target label, unless the series has its own label of that name.
 pub(crate) fn block(
     target_names: &[String],
     series: &[LabelMap],
     families: &[Family],
 ) -> Arc<Block> {
-    let (mut bytes, mut holes, mut entries) = (Vec::new(), Vec::new(), Vec::new());
+    let mut bytes = Vec::new();
+    let mut holes = Vec::new();
+    let mut entries = Vec::new();
     for own in series {
         let mut parts: BTreeMap<&str, Result<&str, usize>> = BTreeMap::new();
         for (index, name) in target_names.iter().enumerate() {
@@ -169,18 +176,22 @@ impl Plain {
             }
             let explicit = sides.timestamps.iter().find(|side| side.index == index);
             let timestamp_ms = explicit.map_or(scrape.timestamp_ms, |side| side.timestamp_ms);
-            let mut one = TimeSeries {
+            let mut time_series = TimeSeries {
                 labels: labels.clone().into_iter().collect(),
                 ..TimeSeries::default()
             };
             let histogram = sides.histograms.iter().find(|side| side.index == index);
             match (histogram, scrape.values.get(position)) {
-                (Some(side), _) => one.histograms.push((side.bytes.to_vec(), timestamp_ms)),
-                (None, Some(value)) => one.samples.push((value.to_bits(), timestamp_ms)),
-                (None, None) => one.samples.push((STALE_NAN_BITS, scrape.timestamp_ms)),
+                (Some(side), _) => time_series
+                    .histograms
+                    .push((side.bytes.to_vec(), timestamp_ms)),
+                (None, Some(value)) => time_series.samples.push((value.to_bits(), timestamp_ms)),
+                (None, None) => time_series
+                    .samples
+                    .push((STALE_NAN_BITS, scrape.timestamp_ms)),
             }
             let own = sides.exemplars.iter().filter(|side| side.index == index);
-            one.exemplars = own
+            time_series.exemplars = own
                 .filter(|side| exemplars && !side.labels.is_empty())
                 .map(|side| super::decode::Exemplar {
                     labels: side
@@ -192,7 +203,7 @@ impl Plain {
                     timestamp_ms: side.timestamp_ms,
                 })
                 .collect();
-            series.push(one);
+            series.push(time_series);
         }
         series
     }
@@ -284,8 +295,10 @@ pub(super) fn plain() -> impl Strategy<Value = Plain> {
     (label_map(0..4), blocks, cuts, timestamp()).prop_flat_map(
         |(target_labels, blocks, cuts, timestamp_ms)| {
             let names: Vec<String> = target_labels.keys().cloned().collect();
-            let (mut runs, mut stale) = (Vec::new(), Vec::new());
-            let (mut labels, mut stale_labels) = (Vec::new(), Vec::new());
+            let mut runs = Vec::new();
+            let mut stale = Vec::new();
+            let mut labels = Vec::new();
+            let mut stale_labels = Vec::new();
             for (series, (cut, is_stale)) in blocks.iter().zip(&cuts) {
                 let shared = block(&names, series, &[]);
                 let cut = cut.index(series.len() + 1);
@@ -293,9 +306,9 @@ pub(super) fn plain() -> impl Strategy<Value = Plain> {
                     if from == to {
                         continue;
                     }
-                    let filled = series[from..to].iter().map(|own| {
+                    let filled = series[from..to].iter().map(|labels| {
                         let mut all = target_labels.clone();
-                        all.extend(own.clone());
+                        all.extend(labels.clone());
                         all
                     });
                     let run = Run {

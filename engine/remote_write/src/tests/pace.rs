@@ -153,12 +153,13 @@ proptest! {
     fn bounds_are_kept_whatever_is_answered(
         min in 0_u32..10,
         max in 0_u32..60,
-        answers in prop::collection::vec((0_u64..5, 0_u64..3_000_000, 0_u64..1 << 40), 0..400),
+        responses in prop::collection::vec((0_u64..5, 0_u64..3_000_000, 0_u64..1 << 40), 0..400),
     ) {
         let mut pace = Pace::new(min, max);
-        let (min, max) = (min.clamp(1, max.max(1)), max.max(1));
+        let min = min.clamp(1, max.max(1));
+let max = max.max(1);
         let mut now_us = 0;
-        for (load, took_us, bytes) in answers {
+        for (load, took_us, bytes) in responses {
             let loads = [Load::Fine, Load::Fine, Load::Limited, Load::Failing, Load::Unknown];
             let load = loads[load as usize];
             let before = pace.bound();
@@ -265,8 +266,11 @@ fn requests_of_one_moment_halve_the_bound_once() {
 #[test]
 fn uneven_latency_and_single_failures_do_not_lower_the_limit() {
     for seed in 0..50 {
-        let (mut rng, mut pace) = (Rng(seed), Pace::new(1, 50));
-        let (mut flights, mut now_us, mut sent) = (BinaryHeap::new(), 0, 0);
+        let mut rng = Rng(seed);
+        let mut pace = Pace::new(1, 50);
+        let mut flights = BinaryHeap::new();
+        let mut now_us = 0;
+        let mut sent = 0;
         while now_us < 60 * SECOND_US {
             while pace.may_start(now_us, flights.len()) {
                 let took_us = 200_000.0 * (0.7 * rng.normal()).exp();
@@ -280,7 +284,8 @@ fn uneven_latency_and_single_failures_do_not_lower_the_limit() {
                 Load::Fine
             };
             pace.ended(ended(started_us, ended_us, load));
-            (now_us, sent) = (ended_us, sent + 1);
+            now_us = ended_us;
+            sent += 1;
         }
         // The mean latency is a quarter of a second.
         assert!(sent > 40 * 4 * 60, "{sent} with seed {seed}");

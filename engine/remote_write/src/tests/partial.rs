@@ -5,7 +5,7 @@ use super::bench::{Bench, Rng, Source, name, retry_after, small, source, status,
 use super::decode::{TimeSeries, decode_body};
 use super::model::endpoint;
 use crate::{DropCause, QueueStats, Request, SendResult};
-use ringscrape_model::settings::{Endpoint, ProtobufMessage};
+use ringscrape_model::settings::{EndpointConfig, ProtobufMessage};
 use std::collections::{HashMap, HashSet};
 use std::ops::Range;
 
@@ -83,9 +83,10 @@ struct Receiver {
 }
 
 impl Receiver {
-    fn answer(&mut self, case: &Case, samples: &[(u64, u64, u64)]) -> SendResult {
+    fn respond(&mut self, case: &Case, samples: &[(u64, u64, u64)]) -> SendResult {
         self.requests += 1;
-        let (mut valid, mut errors) = (Vec::new(), Vec::new());
+        let mut valid = Vec::new();
+        let mut errors = Vec::new();
         for &(target, series, round) in samples {
             let latest = self.latest.get(&(target, series)).copied();
             let is_late = match case.takes {
@@ -125,16 +126,18 @@ fn run(case: &Case, seed: u64) -> (u64, QueueStats) {
     let start_ms = bench.now_ms;
     let sources = (0..TARGETS).map(|key| source(key, SERIES as usize));
     let sources: Vec<Source> = sources.collect();
-    let place = |one: &TimeSeries| {
+    let place = |series: &TimeSeries| {
         let number = |text: &str| text[1..].parse::<u64>().expect("a letter and a number");
-        let round = (one.samples[0].1 as u64 - start_ms) / INTERVAL_MS;
-        (number(&one.labels[1].1), number(name(one)), round)
+        let round = (series.samples[0].1 as u64 - start_ms) / INTERVAL_MS;
+        (number(&series.labels[1].1), number(name(series)), round)
     };
     let mut receiver = Receiver::default();
     let mut in_flight: Vec<(u64, Request)> = Vec::new();
     loop {
-        let (now_ms, since_ms) = (bench.now_ms, bench.now_ms - start_ms);
-        let (round, gap_ms) = (since_ms / INTERVAL_MS, INTERVAL_MS / TARGETS);
+        let now_ms = bench.now_ms;
+        let since_ms = bench.now_ms - start_ms;
+        let round = since_ms / INTERVAL_MS;
+        let gap_ms = INTERVAL_MS / TARGETS;
         if round >= case.rounds && bench.is_done() {
             break;
         }
@@ -148,13 +151,13 @@ fn run(case: &Case, seed: u64) -> (u64, QueueStats) {
         }
         for (_, request) in in_flight.extract_if(.., |(at_ms, _)| *at_ms <= now_ms) {
             let mut series = decode_body(&request.body).series;
-            series.retain(|one| name(one) != crate::encode::canary::NAME);
+            series.retain(|series| name(series) != crate::encode::canary::CANARY_NAME);
             let samples = Vec::from_iter(series.iter().map(place));
-            let answer = match case.outage_rounds.contains(&round) {
+            let response = match case.outage_rounds.contains(&round) {
                 true => SendResult::Unreached("connection refused".to_owned()),
-                false => receiver.answer(case, &samples),
+                false => receiver.respond(case, &samples),
             };
-            bench.answer(&request, &answer);
+            bench.respond(&request, &response);
         }
         for request in bench.poll_with(4 - in_flight.len() as u32) {
             in_flight.push((now_ms + rng.below(3 * STEP_MS), request));
@@ -269,7 +272,7 @@ fn prometheus_gets_the_valid_samples_of_requests_that_it_rolls_back() {
 #[test]
 fn a_backlog_that_is_refused_as_too_old_counts_as_failed() {
     let too_old = "the timestamp is too old (err-mimir-sample-timestamp-too-old)";
-    for answer in [
+    for response in [
         status(400, too_old),
         written(400, too_old, 10),
         status(400, "user=a: err: out of bounds"),
@@ -280,27 +283,27 @@ fn a_backlog_that_is_refused_as_too_old_counts_as_failed() {
         ),
         status(409, "add 4000000000 samples: out of bounds"),
     ] {
-        let protobuf_message = match answer {
+        let protobuf_message = match response {
             SendResult::Status { written: None, .. } => ProtobufMessage::Version1,
             _ => ProtobufMessage::Version2,
         };
-        let mut bench = Bench::new(Endpoint {
+        let mut bench = Bench::new(EndpointConfig {
             protobuf_message,
             ..small()
         });
-        bench.send(&source(1, 10), &answer);
-        assert!(bench.is_done(), "{answer:?}");
-        assert_eq!(bench.sent_and_failed(), (0, 10), "{answer:?}");
-        assert_eq!(bench.dropped(DropCause::OutOfOrder), 10, "{answer:?}");
+        bench.send(&source(1, 10), &response);
+        assert!(bench.is_done(), "{response:?}");
+        assert_eq!(bench.sent_and_failed(), (0, 10), "{response:?}");
+        assert_eq!(bench.dropped(DropCause::OutOfOrder), 10, "{response:?}");
     }
 }
 
 #[test]
 fn mimir_says_how_many_series_are_above_its_limit() {
     let mut bench = Bench::new(small());
-    let answer = retry_after(429, &MIMIR.1.replace('#', "3"), Some(60_000));
+    let response = retry_after(429, &MIMIR.1.replace('#', "3"), Some(60_000));
     for _ in 0..2 {
-        bench.send(&source(1, 10), &answer);
+        bench.send(&source(1, 10), &response);
     }
     assert_eq!(bench.sent_and_failed(), (14, 6));
     assert_eq!(bench.dropped(DropCause::SeriesLimit), 6);

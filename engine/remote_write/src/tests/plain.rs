@@ -5,23 +5,23 @@ use super::decode::decode_body;
 use super::model::{block, endpoint, map};
 use crate::compress::request::{Form, uncompress};
 use crate::{Compression, Message, Notice, Request, SendResult};
-use ringscrape_model::settings::{CompressionChoice, Endpoint, ProtobufMessage};
+use ringscrape_model::settings::{CompressionChoice, EndpointConfig, ProtobufMessage};
 
-fn auto(endpoint: Endpoint) -> Endpoint {
-    Endpoint {
+fn auto(endpoint: EndpointConfig) -> EndpointConfig {
+    EndpointConfig {
         compression: CompressionChoice::Auto,
         ..endpoint
     }
 }
 
-fn version_2() -> Endpoint {
-    Endpoint {
+fn version_2() -> EndpointConfig {
+    EndpointConfig {
         protobuf_message: ProtobufMessage::Version2,
         ..auto(small())
     }
 }
 
-/// Gives these answers, in which 200 has `Written` headers. Returns a letter for the form of each
+/// Gives these responses, in which 200 has `Written` headers. Returns a letter for the form of each
 /// request and of the next: `z` for zstd, `s` for snappy and `2` for 2.0.
 fn forms(bench: &mut Bench, codes: &[u16]) -> String {
     let mut letter = |code: &u16| {
@@ -35,7 +35,7 @@ fn forms(bench: &mut Bench, codes: &[u16]) -> String {
         } else {
             status(*code, "")
         };
-        bench.answer(&request, &result);
+        bench.respond(&request, &result);
         match (request.form.message, request.form.compression) {
             (Message::V2, _) => '2',
             (_, Compression::Zstd) => 'z',
@@ -98,7 +98,7 @@ fn a_saved_form_is_doubted_and_one_that_has_worked_is_tried_again() {
 
 #[test]
 fn a_configured_compression_holds() {
-    let mut bench = Bench::new(Endpoint {
+    let mut bench = Bench::new(EndpointConfig {
         compression: CompressionChoice::Zstd,
         ..small()
     });
@@ -119,7 +119,8 @@ fn a_request_that_keeps_failing_becomes_what_prometheus_sends_and_later_ones_do_
     let statuses = [400, 403, 409, 429, 500, 503].map(|code| status(code, ""));
     let others = [SendResult::TimedOut, SendResult::Unreached(String::new())];
     for failure in statuses.into_iter().chain(others) {
-        let (mut bench, target) = (Bench::new(auto(endpoint())), source(1, 10_000));
+        let mut bench = Bench::new(auto(endpoint()));
+        let target = source(1, 10_000);
         let shape = |request: &Request| (request.samples, request.form.compression);
         bench.send(&target, &failure);
         let next = |bench: &mut Bench| {
@@ -127,19 +128,19 @@ fn a_request_that_keeps_failing_becomes_what_prometheus_sends_and_later_ones_do_
             bench.poll_with(1).remove(0)
         };
         let second = next(&mut bench);
-        bench.answer(&second, &failure);
+        bench.respond(&second, &failure);
         let mut third = next(&mut bench);
         if matches!(failure.status(), Some(403 | 500)) {
             // The second attempt has only asked about zstd.
-            bench.answer(&third, &failure);
+            bench.respond(&third, &failure);
             third = next(&mut bench);
         }
         assert_eq!(shape(&third), (2_000, Compression::Snappy), "{failure:?}");
-        bench.answer(&third, &status(204, ""));
+        bench.respond(&third, &status(204, ""));
         // A 403 has also divided it.
         assert!(bench.run(|_| status(204, "")) <= 2, "{failure:?}");
         bench.scrape(&target);
-        assert_eq!(shape(&bench.one()), (10_000, Compression::Zstd));
+        assert_eq!(shape(&bench.only_request()), (10_000, Compression::Zstd));
     }
 }
 
@@ -149,7 +150,8 @@ fn requests_stay_below_4_mib_unless_more_samples_are_asked_for() {
     {
         let mut settings = endpoint();
         settings.queue.samples_per_send_max = samples_max;
-        let (mut bench, count) = (Bench::new(settings), 3_000_000 / label_bytes);
+        let mut bench = Bench::new(settings);
+        let count = 3_000_000 / label_bytes;
         let series = |n| map(&[("__name__", &format!("m{n:0label_bytes$}"))]);
         let block = block(
             &["target".to_owned()],
@@ -178,7 +180,7 @@ fn requests_stay_below_4_mib_unless_more_samples_are_asked_for() {
 fn a_reload_applies_to_a_request_that_is_stuck() {
     let mut bench = Bench::new(auto(endpoint()));
     bench.send(&source(1, 10_000), &status(503, ""));
-    bench.queue.reconfigure(version_2().into(), bench.now());
+    bench.queue.0.reconfigure(version_2().into(), bench.now());
     let request = bench.poll_with(1).remove(0);
     assert_eq!(request.form, Form::v2(Compression::Snappy));
     assert_eq!(decode_body(&request.body).series.len(), 10);
@@ -196,13 +198,14 @@ fn no_recovery_is_reported_while_a_request_is_stuck() {
 
 #[test]
 fn a_refused_series_is_sent_again_after_an_outage() {
-    let (mut bench, target) = (Bench::new(small()), source(1, 10));
+    let mut bench = Bench::new(small());
+    let target = source(1, 10);
     for _ in 0..5 {
         bench.now_ms += 600_000;
         bench.scrape(&target);
         bench.run(|all| {
             status(
-                if all.iter().any(|one| name(one) == "m3") {
+                if all.iter().any(|series| name(series) == "m3") {
                     400
                 } else {
                     204

@@ -5,13 +5,13 @@ use super::bench::retry_after;
 use super::model::endpoint;
 use crate::compress::request::Form;
 use crate::post::{PostError, Poster, PosterReply, ShardRequest};
-use crate::queue::outgoing::Outgoing;
+use crate::queue::outgoing::OutgoingRequest;
 use crate::queue::retry::Written;
 use crate::{Compression, Request, RequestId, SendResult};
 use axum::body::Body;
 use axum::extract::State;
 use axum::http::{HeaderMap, Request as HttpRequest, Response};
-use ringscrape_model::settings::Endpoint;
+use ringscrape_model::settings::EndpointConfig;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
@@ -27,7 +27,7 @@ struct Server {
     release: Notify,
 }
 
-async fn answer(State(server): State<Arc<Server>>, request: HttpRequest<Body>) -> Response<Body> {
+async fn respond(State(server): State<Arc<Server>>, request: HttpRequest<Body>) -> Response<Body> {
     let now = server.in_flight.fetch_add(1, Ordering::SeqCst) + 1;
     server.in_flight_max.fetch_max(now, Ordering::SeqCst);
     let (parts, body) = request.into_parts();
@@ -79,7 +79,7 @@ async fn answer(State(server): State<Arc<Server>>, request: HttpRequest<Body>) -
 
 pub(super) struct Running {
     pub(super) requests: mpsc::Sender<ShardRequest>,
-    pub(super) answers: Vec<mpsc::UnboundedReceiver<PosterReply>>,
+    pub(super) responses: Vec<mpsc::UnboundedReceiver<PosterReply>>,
     run: tokio::task::JoinHandle<()>,
 }
 
@@ -90,22 +90,22 @@ pub(super) async fn serve(router: axum::Router) -> std::net::SocketAddr {
     address
 }
 
-pub(super) fn start_poster(endpoint: &Endpoint, shards: usize) -> Running {
-    let poster = Poster::new(endpoint, "1.2.3").unwrap();
+pub(super) fn start_poster(endpoint: &EndpointConfig, shards: usize) -> Running {
+    let poster = Poster::for_endpoint(endpoint, "1.2.3").unwrap();
     let (requests, receiver) = mpsc::channel(64);
-    let (senders, answers) = (0..shards).map(|_| mpsc::unbounded_channel()).unzip();
+    let (senders, responses) = (0..shards).map(|_| mpsc::unbounded_channel()).unzip();
     let run = tokio::spawn(poster.run(receiver, senders));
     Running {
         requests,
-        answers,
+        responses,
         run,
     }
 }
 
-async fn setup(mut endpoint: Endpoint, shards: usize) -> (Arc<Server>, Running) {
+async fn setup(mut endpoint: EndpointConfig, shards: usize) -> (Arc<Server>, Running) {
     let server = Arc::new(Server::default());
     let router = axum::Router::new()
-        .fallback(answer)
+        .fallback(respond)
         .with_state(server.clone());
     let address = serve(router).await;
     endpoint.url = format!("http://ada:hunter2-secret@{address}/api/v1/write?tenant=1");
@@ -132,7 +132,7 @@ impl Running {
     /// of the concurrency limit.
     async fn ended(&mut self, shard: usize) -> (RequestId, SendResult) {
         loop {
-            match self.answers[shard].recv().await.unwrap() {
+            match self.responses[shard].recv().await.unwrap() {
                 PosterReply::Ended { id, result, .. } => return (id, result),
                 PosterReply::Allowance { requests, .. } => assert!(requests >= 1),
             }
@@ -263,7 +263,7 @@ fn answers_are_read_within_bounds_and_without_secrets() {
 }
 
 #[test]
-fn no_answer_is_a_timeout_and_no_server_a_failure_without_the_url() {
+fn no_response_is_a_timeout_and_no_server_a_failure_without_the_url() {
     on_tokio(async {
         let mut short = endpoint();
         short.remote_timeout_ms = 50;
@@ -296,7 +296,7 @@ fn never_more_requests_than_the_endpoint_allows() {
             next.shard = (id % 2) as usize;
             poster.requests.send(next).await.unwrap();
         }
-        let [first, second] = &mut poster.answers[..] else {
+        let [first, second] = &mut poster.responses[..] else {
             panic!("two shards")
         };
         let mut ids = Vec::new();
@@ -326,21 +326,22 @@ fn never_more_requests_than_the_endpoint_allows() {
 #[test]
 fn a_shard_posts_while_another_stands_still() {
     on_tokio(async {
-        let router = axum::Router::new().fallback(answer);
+        let router = axum::Router::new().fallback(respond);
         let address = serve(router.with_state(Arc::default())).await;
         let mut one = endpoint();
         one.url = format!("http://{address}/");
         one.queue.requests_in_flight_max = 1;
-        let (replies, answers): (_, Vec<_>) = (0..2).map(|_| mpsc::unbounded_channel()).unzip();
-        let shared = Poster::new(&one, "1").unwrap().share(replies);
+        let (replies, responses): (_, Vec<_>) = (0..2).map(|_| mpsc::unbounded_channel()).unzip();
+        let shared = Poster::for_endpoint(&one, "1").unwrap().share(replies);
         // Each shard's runtime is kept but runs no more, and neither does its idle connection.
         let mut stalled = Vec::new();
-        for (shard, mut answers) in answers.into_iter().enumerate() {
+        for (shard, mut responses) in responses.into_iter().enumerate() {
             let (requests, received) = mpsc::channel(1);
-            let next = Outgoing::unframed(request(1, "ok", 0).request, false);
+            let next = OutgoingRequest::unframed(request(1, "ok", 0).request, false);
             requests.send(next).await.unwrap();
             drop(requests);
-            let (poster, (done, ended)) = (shared.for_shard(shard, received), oneshot::channel());
+            let poster = shared.for_shard(shard, received);
+            let (done, ended) = oneshot::channel();
             std::thread::spawn(move || {
                 let mut builder = tokio::runtime::Builder::new_current_thread();
                 let runtime = builder.enable_all().build().unwrap();
@@ -349,7 +350,7 @@ fn a_shard_posts_while_another_stands_still() {
             });
             stalled.push(ended.await.unwrap());
             let result = loop {
-                if let PosterReply::Ended { result, .. } = answers.try_recv().unwrap() {
+                if let PosterReply::Ended { result, .. } = responses.try_recv().unwrap() {
                     break result;
                 }
             };
@@ -378,21 +379,23 @@ fn retry_after_holds_for_the_whole_endpoint() {
 fn a_shard_gets_its_paused_request_back_when_the_endpoint_is_replaced() {
     on_tokio(async {
         let server = Arc::new(Server::default());
-        let router = axum::Router::new().fallback(answer);
+        let router = axum::Router::new().fallback(respond);
         let mut one = endpoint();
         one.url = format!("http://{}/", serve(router.with_state(server.clone())).await);
-        let ((replies, answers), (requests, mut received)) =
-            (mpsc::unbounded_channel(), mpsc::channel(1));
-        let shared = Poster::new(&one, "1").unwrap().share(vec![replies]);
+        let (replies, responses) = mpsc::unbounded_channel();
+        let (requests, mut received) = mpsc::channel(1);
+        let shared = Poster::for_endpoint(&one, "1")
+            .unwrap()
+            .share(vec![replies]);
         let mut poster = Running {
             requests,
-            answers: vec![answers],
+            responses: vec![responses],
             run: tokio::spawn(async move {
                 let (forward, forwarded) = mpsc::channel(1);
                 tokio::spawn(shared.for_shard(0, forwarded).run());
                 while let Some(ShardRequest { request, .. }) = received.recv().await {
                     forward
-                        .send(Outgoing::unframed(request, false))
+                        .send(OutgoingRequest::unframed(request, false))
                         .await
                         .unwrap();
                 }
@@ -433,7 +436,7 @@ fn any_shard_may_use_the_whole_limit() {
         poster.result("ok").await;
         for limit in [1, 2] {
             let PosterReply::Allowance { requests, bound } =
-                poster.answers[7].recv().await.unwrap()
+                poster.responses[7].recv().await.unwrap()
             else {
                 panic!("no allowance")
             };
@@ -452,7 +455,7 @@ fn settings_that_cannot_be_sent_to_are_refused_without_secrets() {
     ] {
         let mut bad = endpoint();
         bad.url = url.to_owned();
-        let error = Poster::new(&bad, "1").unwrap_err();
+        let error = Poster::for_endpoint(&bad, "1").unwrap_err();
         assert!(matches!(error, PostError::Url { .. }), "{url}");
         let text = error.to_string();
         assert!(
@@ -463,7 +466,7 @@ fn settings_that_cannot_be_sent_to_are_refused_without_secrets() {
     for (name, value) in [("bad name", "x"), ("x", "line\nbreak hunter2")] {
         let mut bad = endpoint();
         bad.headers = vec![(name.to_owned(), value.to_owned())];
-        let text = Poster::new(&bad, "1").unwrap_err().to_string();
+        let text = Poster::for_endpoint(&bad, "1").unwrap_err().to_string();
         assert!(text.contains(name) && !text.contains("hunter2"), "{text}");
     }
 }

@@ -16,7 +16,8 @@ pub(super) fn parts_of(scrape: &Scrape, turn: usize) -> impl Iterator<Item = Scr
     let len = scrape.layout.len;
     let step = len.div_ceil(4 + turn as u32 % 5) + turn as u32 % 2;
     (0..len).step_by(step as usize).map(move |from| {
-        let (block, to) = (scrape.layout.runs[0].block.clone(), len.min(from + step));
+        let block = scrape.layout.runs[0].block.clone();
+        let to = len.min(from + step);
         let side = |at| {
             let mut all = scrape.sides.iter().flat_map(|sides| &sides.timestamps);
             let own = all.find(|side| side.index == at);
@@ -38,7 +39,7 @@ pub(super) fn parts_of(scrape: &Scrape, turn: usize) -> impl Iterator<Item = Scr
     })
 }
 
-/// Logs a push with one series for each of these ages.
+/// Appends a push with one series for each of these ages.
 fn push(bench: &mut Bench, target: u64, ages_ms: &[i64]) {
     let now_ms = bench.now_ms as i64;
     let mut record = source(target, ages_ms.len()).scrape(now_ms, || 1.5);
@@ -48,7 +49,7 @@ fn push(bench: &mut Bench, target: u64, ages_ms: &[i64]) {
     };
     record.route = Route::new([Route::PUSHED, "test"]);
     record.sides.get_or_insert_default().timestamps = (0..).zip(ages_ms).map(side).collect();
-    bench.log.append(record);
+    bench.wal.append(record);
 }
 
 #[test]
@@ -60,11 +61,13 @@ fn senders_that_are_out_of_order_cost_no_scrape_after_a_timeout() {
     bench.scrape(&source(0, 7));
     assert!(bench.poll().is_empty());
     let request = bench.after_ms(5_000).remove(0);
-    bench.answer(&request, &SendResult::TimedOut);
-    bench.run(|all| match all.iter().all(|one| one.labels[1].1 == "t0") {
-        true => status(204, ""),
-        false => status(400, "out of order sample"),
-    });
+    bench.respond(&request, &SendResult::TimedOut);
+    bench.run(
+        |all| match all.iter().all(|series| series.labels[1].1 == "t0") {
+            true => status(204, ""),
+            false => status(400, "out of order sample"),
+        },
+    );
     assert_eq!(bench.sent_and_failed().0, 7);
 }
 
@@ -78,14 +81,14 @@ fn an_invalid_series_reorders_no_other_in_the_backlog_of_a_sender() {
     }
     let stored = RefCell::new(BTreeMap::<String, Vec<i64>>::new());
     bench.run(|all: &[TimeSeries]| {
-        if all.iter().any(|one| name(one) == "m2") {
+        if all.iter().any(|series| name(series) == "m2") {
             return status(400, "label value too long");
         }
-        for one in all {
-            let times = one.samples.iter().map(|sample| sample.1);
+        for series in all {
+            let times = series.samples.iter().map(|sample| sample.1);
             stored
                 .borrow_mut()
-                .entry(name(one).into())
+                .entry(name(series).into())
                 .or_default()
                 .extend(times);
         }
@@ -100,14 +103,14 @@ fn an_invalid_series_reorders_no_other_in_the_backlog_of_a_sender() {
 #[test]
 fn requests_of_one_sender_are_concurrent_until_a_series_comes_again() {
     let mut bench = Bench::new(small());
-    bench.log.is_pushed = true;
+    bench.wal.is_pushed = true;
     // The second scrape has the same series in another block.
     (0..2).for_each(|_| bench.scrape(&source(0, 80)));
     let requests = bench.poll();
     assert_eq!(requests.len(), 8);
     for request in requests.iter().rev() {
         assert!(bench.after_ms(10).is_empty());
-        bench.answer(request, &status(204, ""));
+        bench.respond(request, &status(204, ""));
     }
     assert!(bench.poll().len() >= 7);
 }
@@ -124,7 +127,7 @@ fn series_that_a_rule_makes_one_are_not_in_flight_together() {
     let mut endpoint = small();
     endpoint.write_relabel_configs = Rules::new(vec![rule]).unwrap();
     let mut bench = Bench::new(endpoint);
-    bench.log.is_pushed = true;
+    bench.wal.is_pushed = true;
     bench.scrape(&source(0, 80));
     assert_eq!(bench.poll().len(), 4);
 }
@@ -133,18 +136,19 @@ fn series_that_a_rule_makes_one_are_not_in_flight_together() {
 fn a_sender_whose_series_keeps_failing_waits_and_nothing_is_sent_twice() {
     // With few series, the failing one has a record to itself.
     for series in [4, 80] {
-        let (mut bench, source) = (Bench::new(small()), source(0, series as usize));
+        let mut bench = Bench::new(small());
+        let source = source(0, series as usize);
         let mut receiver = Receiver {
             series_max: usize::MAX,
             ..Receiver::default()
         };
-        bench.log.is_pushed = true;
+        bench.wal.is_pushed = true;
         for (fails, sent) in [(true, 0..series), (false, 20 * series..20 * series + 1)] {
             for _ in 0..10 {
                 bench.scrape(&source);
                 bench.run_for(15_000, |request| {
                     let all = decode_body(&request.body).series;
-                    match fails && all.iter().any(|one| name(one) == "m0") {
+                    match fails && all.iter().any(|series| name(series) == "m0") {
                         true => status(500, ""),
                         false => status(receiver.take(request.form, &all).0, ""),
                     }

@@ -2,10 +2,10 @@
 
 use super::bench::{name, now_of, queue_options, source, status};
 use super::decode::decode_body;
-use super::log::Log;
 use super::model::endpoint;
+use super::wal::Wal;
 use crate::encode::canary;
-use crate::internal::{EndpointQueue, Fronts};
+use crate::internal::{EndpointQueue, Watermarks};
 use crate::{Request, SendResult};
 use ringscrape_model::routing::Tenants;
 use ringscrape_wal::definition::Route;
@@ -20,7 +20,7 @@ const SERIES: usize = 10;
 const STEP_MS: i64 = 10;
 
 struct Shard {
-    log: Log,
+    wal: Wal,
     queue: EndpointQueue,
     /// The time that its requests take, and what they get if the store is not reached.
     latency_ms: i64,
@@ -39,22 +39,22 @@ struct Relay {
 
 impl Relay {
     fn new(has_tenants: bool) -> Self {
-        let (fronts, now) = (Fronts::default(), now_of(START_MS as u64));
-        let endpoint = endpoint().with_settings(|own| {
-            own.routing.tenants = has_tenants.then(|| Tenants {
-                label: "team".into(),
-                header: "X-Scope-OrgID".into(),
-                default: Some("all".into()),
-                count_max: 9,
-            });
+        let watermarks = Watermarks::default();
+        let now = now_of(START_MS as u64);
+        let mut endpoint = endpoint();
+        endpoint.routing.tenants = has_tenants.then(|| Tenants {
+            label: "team".into(),
+            header: "X-Scope-OrgID".into(),
+            default: Some("all".into()),
+            count_max: 9,
         });
         let shard = |latency_ms| {
-            let log = Log::new();
-            let options = queue_options(endpoint.clone(), (log.end(), log.end()), log.end());
+            let wal = Wal::new();
+            let options = queue_options(endpoint.clone(), (wal.end(), wal.end()), wal.end());
             let mut queue = EndpointQueue::new(options, &[], (Arc::default(), 2), now);
-            queue.join(&fronts, START_MS, now);
+            queue.join_watermarks(&watermarks, START_MS, now);
             Shard {
-                log,
+                wal,
                 queue,
                 latency_ms,
                 failure: None,
@@ -70,7 +70,7 @@ impl Relay {
         }
     }
 
-    /// Logs a sample a minute for each target, from these minutes before the start.
+    /// Appends a sample a minute for each target, from these minutes before the start.
     fn push(&mut self, targets: Range<u64>, ages: Range<i64>) {
         for age in ages.rev() {
             for key in targets.clone() {
@@ -82,7 +82,7 @@ impl Relay {
                 record.route = Route::new([Route::PUSHED, "test"]);
                 let sides = record.sides.get_or_insert_default();
                 sides.timestamps = (0..SERIES as u32).map(side).collect();
-                self.shards[key as usize % 2].log.append(record);
+                self.shards[key as usize % 2].wal.append(record);
             }
         }
     }
@@ -95,33 +95,37 @@ impl Relay {
     }
 
     fn step(&mut self, index: usize) {
-        let (shard, now) = (&mut self.shards[index], now_of(self.now_ms as u64));
-        let (free, mut out) = (shard.queue.requests_free(4), Vec::new());
-        shard.queue.poll(&mut shard.log, now, free, &mut out);
+        let shard = &mut self.shards[index];
+        let now = now_of(self.now_ms as u64);
+        let free = shard.queue.requests_free(4);
+        let mut out = Vec::new();
+        shard.queue.poll(&mut shard.wal, now, free, &mut out);
         let due_ms = self.now_ms + shard.latency_ms;
         shard
             .in_flight
-            .extend(out.into_iter().map(|one| (due_ms, one.request)));
+            .extend(out.into_iter().map(|outgoing| (due_ms, outgoing.request)));
         let is_due = |(at_ms, _): &mut (i64, _)| *at_ms <= self.now_ms;
         for (_, request) in Vec::from_iter(shard.in_flight.extract_if(.., is_due)) {
             let failure = self.shards[index].failure.clone();
             let result = failure.unwrap_or_else(|| self.store(&request));
-            (self.shards[index].queue).on_result(request.id, &result, 1_000, now);
+            self.shards[index]
+                .queue
+                .on_result(request.id, &result, 1_000, now);
         }
     }
 
     fn store(&mut self, request: &Request) -> SendResult {
         let mut all = decode_body(&request.body).series;
-        all.retain(|one| name(one) != canary::NAME);
-        let times = || all.iter().map(|one| one.samples[0].1);
+        all.retain(|series| name(series) != canary::CANARY_NAME);
+        let times = || all.iter().map(|series| series.samples[0].1);
         if times().any(|at_ms| at_ms < self.newest_ms - 60 * MINUTE_MS) {
             self.refused += 1;
             return status(400, "out of bounds");
         }
         self.newest_ms = times().fold(self.newest_ms, i64::max);
-        for one in all.iter().filter(|one| name(one) == "m0") {
-            let own = self.stored.entry(one.labels[1].1.clone()).or_default();
-            own.push(one.samples[0].1);
+        for series in all.iter().filter(|series| name(series) == "m0") {
+            let own = self.stored.entry(series.labels[1].1.clone()).or_default();
+            own.push(series.samples[0].1);
         }
         status(204, "")
     }
@@ -130,14 +134,14 @@ impl Relay {
         assert!(
             self.stored
                 .values()
-                .all(|own| own.is_sorted_by(|a, b| a < b))
+                .all(|times| times.is_sorted_by(|a, b| a < b))
         );
         self.stored.values().map(Vec::len).collect()
     }
 
     fn assert_stored(&self, counts: &[usize]) {
         assert_eq!((&*self.counts(), self.refused), (counts, 0));
-        assert!(self.shards.iter().all(|one| one.queue.is_drained()));
+        assert!(self.shards.iter().all(|shard| shard.queue.is_drained()));
     }
 }
 
@@ -172,7 +176,10 @@ fn an_outage_lets_no_shard_run_ahead() {
     let mut relay = Relay::new(false);
     relay.push(0..4, 0..720);
     relay.run(3);
-    (relay.shards.iter_mut()).for_each(|one| one.failure = Some(status(503, "")));
+    relay
+        .shards
+        .iter_mut()
+        .for_each(|shard| shard.failure = Some(status(503, "")));
     relay.run(1_800);
     relay.shards[0].failure = None;
     relay.run(20);
@@ -200,7 +207,7 @@ fn a_scrape_does_not_wait_behind_a_backlog() {
         relay.push(0..2, 0..720);
         relay.run(1);
         let scrape = source(8, SERIES).scrape(relay.now_ms, || 1.5);
-        relay.shards[0].log.append(scrape);
+        relay.shards[0].wal.append(scrape);
         relay.run(6);
         assert_eq!(relay.stored["t8"].len(), 1);
     }

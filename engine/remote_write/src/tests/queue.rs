@@ -11,7 +11,8 @@ use std::sync::Arc;
 #[test]
 fn a_small_batch_waits_for_the_deadline_and_a_full_one_does_not() {
     let mut bench = Bench::new(small());
-    let (a, b) = (source(1, 4), source(2, 6));
+    let a = source(1, 4);
+    let b = source(2, 6);
     bench.scrape(&a);
     assert!(bench.poll().is_empty());
     assert_eq!(bench.polled.wake_at_ms, Some(START_MS + 5_000));
@@ -114,10 +115,10 @@ fn a_batch_goes_on_filling_while_no_request_is_free() {
     assert!(bench.poll_with(0).is_empty());
     // A fourth scrape would make 12 samples, which is too many, so it goes into the next batch.
     bench.scrape(&sources[3]);
-    let request = bench.one();
+    let request = bench.only_request();
     assert_eq!(request.samples, 9);
     bench.queue.flush();
-    assert_eq!(bench.one().samples, 3);
+    assert_eq!(bench.only_request().samples, 3);
 }
 
 #[test]
@@ -132,9 +133,9 @@ fn a_large_record_goes_in_slices_that_may_be_in_flight_together() {
     let begin = Position::new(1, 0);
     for at in [2, 1, 0] {
         assert_eq!(bench.queue.cursor().0, begin);
-        bench.answer(&requests[at], &status(200, ""));
+        bench.respond(&requests[at], &status(200, ""));
     }
-    assert_eq!(bench.queue.cursor().0, bench.log.end());
+    assert_eq!(bench.queue.cursor().0, bench.wal.end());
 }
 
 #[test]
@@ -158,16 +159,16 @@ fn the_mark_waits_for_the_oldest_and_the_sent_mark_does_not() {
     }
     let requests = bench.poll();
     assert_eq!(requests.len(), 3);
-    let start = bench.log.entries[0].position;
-    assert_eq!(bench.queue.cursor(), (start, bench.log.end()));
-    bench.answer(&requests[2], &status(200, ""));
-    bench.answer(&requests[1], &status(200, ""));
+    let start = bench.wal.entries[0].position;
+    assert_eq!(bench.queue.cursor(), (start, bench.wal.end()));
+    bench.respond(&requests[2], &status(200, ""));
+    bench.respond(&requests[1], &status(200, ""));
     assert_eq!(bench.queue.cursor().0, start);
     assert_eq!(bench.queue.stats().batches_pending, 1);
     bench.now_ms += 7_000;
     let stats = bench.queue.stats();
     assert_eq!(stats.lag_ms(bench.now_ms as i64), 7_000);
-    bench.answer(&requests[0], &status(200, ""));
+    bench.respond(&requests[0], &status(200, ""));
     assert!(bench.is_done());
     assert_eq!(bench.queue.stats().lag_ms(bench.now_ms as i64), 0);
 }
@@ -176,7 +177,7 @@ fn the_mark_waits_for_the_oldest_and_the_sent_mark_does_not() {
 fn a_failure_is_retried_for_ever_with_growing_pauses() {
     let mut bench = Bench::new(small());
     bench.scrape(&source(1, 10));
-    let mut request = bench.one();
+    let mut request = bench.only_request();
     let failures = [
         SendResult::TimedOut,
         SendResult::Failed("refused".to_owned()),
@@ -186,17 +187,17 @@ fn a_failure_is_retried_for_ever_with_growing_pauses() {
     let mut pause_ms = 30;
     for attempt in 1..100 {
         let failure = &failures[attempt as usize % failures.len()];
-        bench.answer(&request, failure);
+        bench.respond(&request, failure);
         assert!(bench.after_ms(pause_ms - 1).is_empty());
         bench.now_ms += 1;
-        let again = bench.one();
+        let again = bench.only_request();
         assert_eq!(again.attempt, attempt);
         assert_eq!(again.body, request.body);
         assert_ne!(again.id, request.id);
         request = again;
         pause_ms = (pause_ms * 2).min(5_000);
     }
-    bench.answer(&request, &status(204, ""));
+    bench.respond(&request, &status(204, ""));
     let stats = bench.queue.stats();
     assert_eq!((stats.samples_sent, stats.samples_failed()), (10, 0));
     assert_eq!(stats.samples_retried, 990);
@@ -213,12 +214,12 @@ fn an_accepted_retry_shortens_the_pauses_of_the_others() {
     // Both go on to a pause of 960 ms.
     for pause_ms in [30, 60, 120, 240, 480] {
         for request in &requests {
-            bench.answer(request, &status(503, ""));
+            bench.respond(request, &status(503, ""));
         }
         requests = bench.after_ms(pause_ms);
     }
     let [failed, retried] = requests.try_into().unwrap();
-    bench.answer(&failed, &status(503, ""));
+    bench.respond(&failed, &status(503, ""));
     let failed_ms = bench.now_ms;
 
     // A request that never failed says nothing of those that did.
@@ -226,13 +227,13 @@ fn an_accepted_retry_shortens_the_pauses_of_the_others() {
     assert!(bench.after_ms(10).is_empty());
     assert_eq!(bench.polled.wake_at_ms, Some(failed_ms + 960));
 
-    bench.answer(&retried, &status(204, ""));
+    bench.respond(&retried, &status(204, ""));
     assert!(bench.after_ms(19).is_empty(), "within `min_backoff`");
     let [again] = bench.after_ms(1).try_into().unwrap();
     assert_eq!(again.body, failed.body);
 
     // The pause still grows, in case the fault is in the request.
-    bench.answer(&again, &status(503, ""));
+    bench.respond(&again, &status(503, ""));
     assert!(bench.poll().is_empty());
     assert_eq!(bench.polled.wake_at_ms, Some(failed_ms + 30 + 1_920));
 }
@@ -246,13 +247,13 @@ fn no_younger_request_takes_the_turn_of_one_that_has_met_a_busy_store() {
         assert!(bench.after_ms(29).is_empty());
         // One error may be chance, so the first repeat has company.
         let [oldest, younger] = bench.after_ms(1).try_into().unwrap();
-        bench.answer(&oldest, &status(code, ""));
-        bench.answer(&younger, &status(code, ""));
+        bench.respond(&oldest, &status(code, ""));
+        bench.respond(&younger, &status(code, ""));
         assert!(bench.after_ms(59).is_empty());
         let [again] = bench.after_ms(1).try_into().unwrap();
         assert_eq!(again.body, oldest.body);
-        bench.answer(&again, &status(204, ""));
-        assert_eq!(bench.one().body, younger.body);
+        bench.respond(&again, &status(204, ""));
+        assert_eq!(bench.only_request().body, younger.body);
     }
 }
 
@@ -270,7 +271,7 @@ fn retry_after_holds_everything_back_and_a_configuration_fault_is_reported() {
     };
     assert_eq!(bench.queue.take_notices(), [retrying]);
 
-    bench.answer(&requests[0], &status(401, "who\nare you"));
+    bench.respond(&requests[0], &status(401, "who\nare you"));
     let notice = Notice::ConfigFault {
         code: 401,
         reason: "who are you".to_owned(),
@@ -287,8 +288,8 @@ fn an_age_limit_drops_what_waited_too_long() {
     bench.scrape(&source(1, 10));
     bench.scrape(&source(2, 10));
     let requests = bench.poll();
-    bench.answer(&requests[0], &status(500, ""));
-    bench.answer(&requests[1], &status(200, ""));
+    bench.respond(&requests[0], &status(500, ""));
+    bench.respond(&requests[1], &status(200, ""));
     // This scrape exceeds the age limit before it is even read.
     bench.scrape(&source(3, 4));
     assert!(bench.after_ms(60_001).is_empty());
@@ -304,19 +305,19 @@ fn a_cap_drops_batches_except_those_in_flight() {
     bench.scrape(&source(3, 3));
     let requests = bench.poll();
     assert_eq!(requests.len(), 2);
-    bench.answer(&requests[0], &status(503, ""));
+    bench.respond(&requests[0], &status(503, ""));
     bench.scrape(&source(4, 5));
-    let until = bench.log.end();
+    let until = bench.wal.end();
     bench.scrape(&source(5, 4));
     // The 8 samples of targets 3 and 4 were never sent.
     bench.queue.lose(until, DropCause::DiskUsage, 8);
     assert_eq!(bench.dropped(DropCause::DiskUsage), 18);
-    bench.answer(&requests[1], &status(200, ""));
+    bench.respond(&requests[1], &status(200, ""));
     let last = bench.after_ms(5_000);
     let last = last.first().or(bench.after_ms(5_000).first()).cloned();
     let last = last.expect("what came after it is sent");
     assert_eq!(last.samples, 4);
-    bench.answer(&last, &status(200, ""));
+    bench.respond(&last, &status(200, ""));
     assert_eq!(bench.queue.stats().samples_sent, 14);
     assert!(bench.is_done());
 }
@@ -337,7 +338,7 @@ fn no_metadata_is_sent_while_a_metadata_request_is_in_flight() {
         bench.scrape(&source(1, 3));
         for request in bench.after_ms(1_000) {
             assert_ne!(request.samples, 0);
-            bench.answer(&request, &status(200, ""));
+            bench.respond(&request, &status(200, ""));
         }
     }
     assert_eq!(bench.queue.stats().requests_in_flight, 2);
@@ -359,7 +360,7 @@ fn metadata_that_fails_is_sent_in_the_next_round() {
                 rounds += 1;
                 code = if rounds == 1 { 500 } else { 200 };
             }
-            bench.answer(&request, &status(code, ""));
+            bench.respond(&request, &status(code, ""));
         }
     }
     // Metadata is sent at 10, 70, 130 and 190 s.
@@ -376,7 +377,7 @@ fn one_poll_does_a_bounded_amount_of_work() {
     for _ in 0..100 {
         bench.scrape(&source);
     }
-    let request = bench.one();
+    let request = bench.only_request();
     assert!(bench.polled.more);
     assert_eq!(bench.queue.stats().samples_pending, 10_000);
     // The next batch has the same target, so it is filled and then waits for the response.
@@ -384,7 +385,7 @@ fn one_poll_does_a_bounded_amount_of_work() {
     assert!(bench.poll().is_empty());
     assert!(!bench.polled.more);
     assert_eq!(bench.queue.stats().samples_pending, 20_000);
-    bench.answer(&request, &status(200, ""));
+    bench.respond(&request, &status(200, ""));
     assert_eq!(bench.run(|_| status(200, "")), 9);
 }
 
@@ -395,25 +396,25 @@ fn new_settings_end_the_pause_of_a_configuration_fault() {
     bench.run_for(300_000, |_| status(403, ""));
     while bench.run_for(100, |_| status(403, "")) == 0 {}
     assert!(bench.after_ms(1_000).is_empty());
-    bench.queue.reconfigure(Arc::new(small()), bench.now());
-    assert!(bench.one().attempt > 1);
+    bench.queue.0.reconfigure(Arc::new(small()), bench.now());
+    assert!(bench.only_request().attempt > 1);
 }
 
 #[test]
 fn new_settings_hold_for_what_is_read_after() {
     let mut bench = Bench::new(small());
     bench.scrape(&source(1, 10));
-    let old = bench.one();
+    let old = bench.only_request();
     let mut changed = small();
     changed.external_labels = Labels::from_pairs([("cluster", "eu")]);
-    bench.queue.reconfigure(Arc::new(changed), bench.now());
+    bench.queue.0.reconfigure(Arc::new(changed), bench.now());
     bench.scrape(&source(2, 10));
-    let new = bench.one();
+    let new = bench.only_request();
     assert_eq!(decode_body(&old.body).series[0].labels.len(), 2);
     let labels = &decode_body(&new.body).series[0].labels;
     assert_eq!(labels[1], ("cluster".to_owned(), "eu".to_owned()));
-    bench.answer(&old, &status(200, ""));
-    bench.answer(&new, &status(200, ""));
+    bench.respond(&old, &status(200, ""));
+    bench.respond(&new, &status(200, ""));
     assert!(bench.queue.is_drained());
 }
 

@@ -14,7 +14,7 @@ fn accepting(series_max: usize) -> impl Fn(&[TimeSeries]) -> SendResult + Copy {
 
 /// A receiver that refuses every request with this metric.
 fn refusing(metric: &str) -> impl Fn(&[TimeSeries]) -> SendResult + Copy {
-    move |series| match series.iter().any(|one| name(one) == metric) {
+    move |series| match series.iter().any(|series| name(series) == metric) {
         true => status(400, "label value too long"),
         false => status(200, ""),
     }
@@ -40,7 +40,7 @@ fn a_413_makes_requests_smaller_until_a_single_series_is_too_large() {
     bench.queue.flush();
     bench.run(|all| {
         status(
-            if all.iter().any(|one| name(one).len() > 1) {
+            if all.iter().any(|series| name(series).len() > 1) {
                 413
             } else {
                 204
@@ -117,7 +117,8 @@ fn halving_finds_the_refused_series_and_remembers_it() {
 /// Returns a queue whose receiver has refused the series `refused` once, and the target of that
 /// series. One scrape of the target fills three requests.
 fn after_a_refusal(refused: &str) -> (Bench, Source) {
-    let (mut bench, large) = (Bench::new(small()), source(1, 25));
+    let mut bench = Bench::new(small());
+    let large = source(1, 25);
     bench.queue.flush();
     bench.scrape(&large);
     bench.run(refusing(refused));
@@ -143,15 +144,15 @@ fn neither_time_nor_a_reload_lets_a_sample_overtake_a_suspect() {
     for round in 0..3 {
         bench.now_ms += 20 * 60_000;
         if round == 2 {
-            bench.queue.reconfigure(Arc::new(small()), bench.now());
+            bench.queue.0.reconfigure(Arc::new(small()), bench.now());
         }
         bench.scrape(&large);
         for _ in 0..10 {
             for request in bench.poll() {
                 let series = decode_body(&request.body).series;
-                match series.iter().any(|one| name(one) == "m3") {
+                match series.iter().any(|series| name(series) == "m3") {
                     true => unanswered += 1,
-                    false => bench.answer(&request, &status(200, "")),
+                    false => bench.respond(&request, &status(200, "")),
                 }
             }
         }
@@ -169,7 +170,7 @@ fn what_the_budget_of_halving_leaves_is_dropped_and_counted() {
     // It is cut into five for free, and a search for what is out of order gets half of the credit.
     assert!(count <= 2 * 5 + 2 * 64, "{count}");
     assert_eq!(bench.queue.stats().samples_failed(), 10_000);
-    assert_eq!(bench.queue.cursor().0, bench.log.end());
+    assert_eq!(bench.queue.cursor().0, bench.wal.end());
 }
 
 #[test]
@@ -177,13 +178,13 @@ fn the_search_is_limited_in_requests_a_second() {
     let mut bench = Bench::new(endpoint());
     bench.scrape(&source(1, 10_000));
     bench.queue.flush();
-    let request = bench.one();
-    bench.answer(&request, &status(400, "out of order sample"));
+    let request = bench.only_request();
+    bench.respond(&request, &status(400, "out of order sample"));
     let mut count = 0;
     for _ in 0..20 {
         for request in bench.after_ms(100) {
             count += 1;
-            bench.answer(&request, &status(400, "out of order sample"));
+            bench.respond(&request, &status(400, "out of order sample"));
         }
     }
     // The cut into five is free. The limit on the rest allows a burst of 5, and then 5 a second.

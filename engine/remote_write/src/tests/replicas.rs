@@ -4,15 +4,16 @@ use super::bench::{Bench, Source, status, written};
 use super::decode::{TimeSeries, decode_body};
 use super::model::{block, endpoint, map, target};
 use ringscrape_model::labels::Labels;
-use ringscrape_model::settings::{Endpoint, ProtobufMessage};
+use ringscrape_model::settings::{EndpointConfig, ProtobufMessage};
 use std::collections::BTreeSet;
 
 /// A target with these labels, and a series for each of the `replicas` on its page.
 fn source(key: u64, labels: &[(&str, &str)], replicas: &[&str]) -> Source {
-    let (labels, name) = (map(labels), format!("m{key}"));
+    let labels = map(labels);
+    let name = format!("m{key}");
     let own = replicas
         .iter()
-        .map(|one| map(&[("__name__", &name), ("__replica__", one)]));
+        .map(|replica| map(&[("__name__", &name), ("__replica__", replica)]));
     let series = Vec::from_iter(own.chain([map(&[("__name__", &name)])]));
     Source {
         target: target(key, &labels),
@@ -25,7 +26,7 @@ fn replicas_share_no_request_and_each_needs_only_one() {
     for protobuf_message in [ProtobufMessage::Version1, ProtobufMessage::Version2] {
         for backlog_ms in [0, 120_000] {
             let external_labels = Labels::from_pairs([("cluster", "main")]);
-            let mut bench = Bench::new(Endpoint {
+            let mut bench = Bench::new(EndpointConfig {
                 external_labels,
                 protobuf_message,
                 ..endpoint()
@@ -43,7 +44,7 @@ fn replicas_share_no_request_and_each_needs_only_one() {
                 bench.now_ms += 1_000 + backlog_ms;
             }
             let requests = bench.run_for(10_000, |request| {
-                let pair = |one: TimeSeries| one.labels[1..].to_vec();
+                let pair = |series: TimeSeries| series.labels[1..].to_vec();
                 let pairs =
                     BTreeSet::from_iter(decode_body(&request.body).series.into_iter().map(pair));
                 assert_eq!(pairs.len(), 1, "{pairs:?}");

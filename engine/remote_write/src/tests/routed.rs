@@ -1,17 +1,18 @@
-//! Runs the queues for `tenant` and `fresh_first` against a simulated receiver, log and clock.
+//! Runs the queues for `tenant` and `fresh_first` against a simulated receiver, WAL and clock.
 
 use super::bench::status;
 use super::decode::decode_scraped;
-use super::log::{Counted, Log};
 use super::model::{block, endpoint, layout, map, scrape, whole};
+use super::wal::{Counted, Wal};
+use crate::Now;
+use crate::queue::QueueSettings;
 use crate::queue::causes::Cause;
-use crate::queue::endpoint::{EVERY_TARGET, EndpointQueue, Event, Order, is_unsent};
-use crate::queue::outgoing::Outgoing;
+use crate::queue::endpoint::{EVERY_TARGET, EndpointQueue, Event, SendOrder, is_unsent};
+use crate::queue::outgoing::OutgoingRequest;
 use crate::read::source::LogSource;
-use crate::{Now, QueueOptions};
 use proptest::prelude::*;
 use ringscrape_model::routing::{Routing, Tenants};
-use ringscrape_model::settings::Endpoint;
+use ringscrape_model::settings::EndpointConfig;
 use ringscrape_wal::cursor::Part;
 use ringscrape_wal::definition::Family;
 use ringscrape_wal::scrape::{Exemplar, OptionalColumns, Position, Scrape};
@@ -19,17 +20,17 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 /// The status with which a tenant is answered; `None` leaves its request in flight.
-type Answers<'a> = &'a dyn Fn(&str) -> Option<u16>;
-const ACCEPTING: Answers<'static> = &|_| Some(204);
+type Responses<'a> = &'a dyn Fn(&str) -> Option<u16>;
+const ACCEPTING: Responses<'static> = &|_| Some(204);
 
 /// Each target has one series, whose value is the number of its scrape, from 0.
 struct World {
-    endpoint: Arc<Endpoint>,
+    endpoint: Arc<EndpointConfig>,
     queue: EndpointQueue,
-    log: Counted,
+    wal: Counted,
     targets: Vec<(Scrape, u64)>,
     now_ms: u64,
-    in_flight: Vec<Outgoing>,
+    in_flight: Vec<OutgoingRequest>,
     saved: ((Position, Position), Vec<Part>),
     /// By target, in the order of arrival: the number and the age of each sample.
     stored: BTreeMap<usize, Vec<(u64, u64)>>,
@@ -53,12 +54,11 @@ impl World {
     /// There is a target for each of `teams`.
     fn new(routing: Routing, teams: impl Iterator<Item = String>) -> Self {
         let mut endpoint = endpoint();
-        endpoint = endpoint.with_settings(|own| own.routing = routing);
-        (endpoint.send_exemplars, endpoint.send_metadata) = (false, true);
-        (
-            endpoint.queue.requests_in_flight_max,
-            endpoint.queue.samples_per_send_max,
-        ) = (8, 10);
+        endpoint.routing = routing;
+        endpoint.send_exemplars = false;
+        endpoint.send_metadata = true;
+        endpoint.queue.requests_in_flight_max = 8;
+        endpoint.queue.samples_per_send_max = 10;
         let target = |(key, team): (u64, String)| {
             let family = Family {
                 name: format!("of_{team}").into(),
@@ -69,12 +69,13 @@ impl World {
             let labels = [("i", &*key.to_string()), ("team", &team)];
             (scrape(key, &labels, &layout(&[whole(&block)])), 0)
         };
-        let (endpoint, log) = (Arc::new(endpoint), Log::new());
-        let saved = ((log.end(), log.end()), Vec::new());
+        let endpoint = Arc::new(endpoint);
+        let wal = Wal::new();
+        let saved = ((wal.end(), wal.end()), Vec::new());
         Self {
-            queue: Self::start(&endpoint, &saved, log.end(), 0),
+            queue: Self::start(&endpoint, &saved, wal.end(), 0),
             endpoint,
-            log: Counted(log, 0),
+            wal: Counted(wal, 0),
             targets: (0..).zip(teams).map(target).collect(),
             now_ms: 0,
             in_flight: Vec::new(),
@@ -85,12 +86,12 @@ impl World {
     }
 
     fn start(
-        endpoint: &Arc<Endpoint>,
+        endpoint: &Arc<EndpointConfig>,
         (cursor, parts): &((Position, Position), Vec<Part>),
         run_start: Position,
         now_ms: u64,
     ) -> EndpointQueue {
-        let options = QueueOptions {
+        let options = QueueSettings {
             endpoint: endpoint.clone(),
             low_water: cursor.0,
             highest_sent: cursor.1,
@@ -102,8 +103,8 @@ impl World {
 
     fn crash(&mut self) {
         self.in_flight.clear();
-        self.log.0.segment += 1;
-        self.queue = Self::start(&self.endpoint, &self.saved, self.log.0.end(), self.now_ms);
+        self.wal.0.segment += 1;
+        self.queue = Self::start(&self.endpoint, &self.saved, self.wal.0.end(), self.now_ms);
     }
 
     /// A heavy record takes 256 KB in an inbox, with exemplars that are not sent.
@@ -119,7 +120,7 @@ impl World {
             exemplars: vec![exemplar; 2_000],
             ..OptionalColumns::default()
         };
-        self.log.0.append(Scrape {
+        self.wal.0.append(Scrape {
             values: vec![*number as f64],
             timestamp_ms: at(self.now_ms).unix_ms,
             sides: is_heavy.then(sides).map(Box::new),
@@ -128,10 +129,13 @@ impl World {
         *number += 1;
     }
 
-    /// Polls once, and answers what is in flight. Returns whether there is more to do at once.
-    fn step(&mut self, answers: Answers<'_>, allowance: u32) -> bool {
-        let (now, free) = (at(self.now_ms), self.queue.requests_free(allowance));
-        let polled = (self.queue).poll(&mut self.log, now, free, &mut self.in_flight);
+    /// Polls once, and responds to what is in flight. Returns whether there is more to do at once.
+    fn step(&mut self, responses: Responses<'_>, allowance: u32) -> bool {
+        let now = at(self.now_ms);
+        let free = self.queue.requests_free(allowance);
+        let polled = self
+            .queue
+            .poll(&mut self.wal, now, free, &mut self.in_flight);
         assert!(
             self.queue.cursor().0 >= self.saved.0.0,
             "the cursor went back"
@@ -144,13 +148,11 @@ impl World {
         for outgoing in std::mem::take(&mut self.in_flight) {
             assert_eq!(
                 outgoing.tenant.is_some(),
-                self.endpoint.routing().tenants.is_some()
+                self.endpoint.routing.tenants.is_some()
             );
-            let (tenant, request) = (
-                outgoing.tenant.as_deref().unwrap_or("t0"),
-                &outgoing.request,
-            );
-            let Some(code) = answers(tenant) else {
+            let tenant = outgoing.tenant.as_deref().unwrap_or("t0");
+            let request = &outgoing.request;
+            let Some(code) = responses(tenant) else {
                 self.in_flight.push(outgoing);
                 continue;
             };
@@ -165,9 +167,10 @@ impl World {
     fn store(&mut self, tenant: &str, body: &[u8]) {
         let request = decode_scraped(body);
         let families = request.metadata.into_iter();
-        (self.metadata).extend(families.map(|one| (tenant.to_owned(), one.name)));
+        self.metadata
+            .extend(families.map(|metadata| (tenant.to_owned(), metadata.name)));
         for series in request.series {
-            assert!(series.labels[2].1 == tenant || self.endpoint.routing().tenants.is_none());
+            assert!(series.labels[2].1 == tenant || self.endpoint.routing.tenants.is_none());
             let target = series.labels[1].1.parse().expect("a number");
             let stored = self.stored.entry(target).or_default();
             for (value, at_ms) in series.samples {
@@ -178,25 +181,29 @@ impl World {
     }
 
     /// Lets `ms` pass, and works until nothing is left to do at that time.
-    fn pass(&mut self, ms: u64, answers: Answers<'_>) {
+    fn pass(&mut self, ms: u64, responses: Responses<'_>) {
         self.now_ms += ms;
         assert!(
-            (0..10_000).any(|_| !self.step(answers, 8)),
+            (0..10_000).any(|_| !self.step(responses, 8)),
             "it never rests"
         );
     }
 
     fn review(&mut self) {
-        let log = &self.log.0;
-        let left = (log.entries.iter()).filter(|one| one.position >= self.saved.0.0);
-        (self.queue).review(left.count() as u64, log.end(), at(self.now_ms));
+        let wal = &self.wal.0;
+        let left = wal
+            .entries
+            .iter()
+            .filter(|entry| entry.position >= self.saved.0.0);
+        self.queue
+            .review_order(left.count() as u64, wal.end(), at(self.now_ms));
     }
 
     /// For each of these seconds, scrapes all targets and makes up to `polls` rounds of requests.
-    fn run(&mut self, seconds: u64, polls: u32, answers: Answers<'_>) {
+    fn run(&mut self, seconds: u64, polls: u32, responses: Responses<'_>) {
         for _ in 0..seconds {
             (0..self.targets.len()).for_each(|target| self.scrape(target, false));
-            (0..polls).for_each(|_| _ = self.step(answers, 1));
+            (0..polls).for_each(|_| _ = self.step(responses, 1));
             self.review();
             self.now_ms += 1_000;
         }
@@ -252,7 +259,7 @@ fn teams(count: usize, of: usize) -> impl Iterator<Item = String> {
 #[test]
 fn refusing_and_hanging_tenants_hold_up_no_other_and_alone_have_positions() {
     let mut world = World::new(tenants(1_000), teams(100, 100));
-    let faults: Answers<'_> = &|tenant| match tenant {
+    let faults: Responses<'_> = &|tenant| match tenant {
         "t0" => Some(401),
         "t1" => Some(429),
         "t2" | "t3" | "t4" | "t5" | "t6" | "t7" | "t8" | "t9" | "t10" | "t11" => None,
@@ -269,15 +276,16 @@ fn refusing_and_hanging_tenants_hold_up_no_other_and_alone_have_positions() {
     assert!(ages.max() < Some(deadline_ms + 2_000));
     // One more part is that of the other tenants, and one that of the target which 401 holds.
     assert_eq!((world.stored.len(), world.saved.1.len()), (88, 12 + 2));
-    assert_eq!(world.log.1, 700, "the log is read once");
+    assert_eq!(world.wal.1, 700, "the log is read once");
     assert_eq!(world.metadata.len(), 88);
     let is_own = |(tenant, family): &(String, String)| *family == format!("of_{tenant}");
     assert!(world.metadata.iter().all(is_own));
 
     let mut parts = world.saved.1.clone();
     parts.sort_by(|a, b| a.name.cmp(&b.name));
-    let last = world.log.0.entries.iter().rev().take(100);
-    let unsent = last.filter(|one| is_unsent(&parts, &one.scrape.target, one.position, false));
+    let last = world.wal.0.entries.iter().rev().take(100);
+    let unsent =
+        last.filter(|entry| is_unsent(&parts, &entry.scrape.target, entry.position, false));
     assert_eq!(unsent.count(), 12);
     world.crash();
     world.finish();
@@ -285,17 +293,17 @@ fn refusing_and_hanging_tenants_hold_up_no_other_and_alone_have_positions() {
 }
 
 #[test]
-fn after_an_outage_the_log_is_not_read_once_for_each_tenant() {
+fn after_an_outage_the_wal_is_not_read_once_for_each_tenant() {
     let mut world = World::new(tenants(1_000), teams(100, 100));
     for _ in 0..30 {
         (0..100).for_each(|target| world.scrape(target, false));
         world.pass(3_000, &|_| Some(503));
     }
     world.crash();
-    world.log.1 = 0;
+    world.wal.1 = 0;
     world.finish();
     world.assert_exact();
-    assert!(world.log.1 <= 2 * 3_000, "{} reads", world.log.1);
+    assert!(world.wal.1 <= 2 * 3_000, "{} reads", world.wal.1);
 }
 
 #[test]
@@ -307,7 +315,7 @@ fn samples_without_a_usable_tenant_are_counted_by_cause() {
     assert_eq!(Vec::from_iter(world.stored.keys()), [&0, &4]);
     assert_eq!(world.queue.routing_stats(at(0)).unroutable, [1, 2, 3]);
     assert_eq!(world.queue.take_events().len(), 3);
-    // Tenants that have gone make room.
+    // Idle tenants free their permits.
     world.pass(20 * 60_000, ACCEPTING);
     world.pass(1_000, ACCEPTING);
     world.scrape(5, false);
@@ -315,10 +323,10 @@ fn samples_without_a_usable_tenant_are_counted_by_cause() {
     assert_eq!(world.numbers(5), [1]);
 }
 
-fn asker(is_here: &dyn Fn(u64) -> bool) -> crate::internal::Asker<'_> {
-    crate::internal::Asker {
-        is_here,
-        ..crate::internal::Asker::FOR_ALL
+fn waiter(is_here: &dyn Fn(u64) -> bool) -> crate::internal::Waiter<'_> {
+    crate::internal::Waiter {
+        is_scraped_here: is_here,
+        ..crate::internal::Waiter::FOR_ALL
     }
 }
 
@@ -326,14 +334,17 @@ fn asker(is_here: &dyn Fn(u64) -> bool) -> crate::internal::Asker<'_> {
 fn an_earlier_fence_is_waited_for_even_if_its_target_left_without_a_record() {
     for routing in [Routing::default(), tenants(10)] {
         let mut world = World::new(routing, teams(4, 2));
-        let end = world.log.0.end();
-        world.queue.hold(5, &[1], end);
-        for (fences_below, is_lacking) in [(5, false), (6, true)] {
-            let asker = crate::internal::Asker {
+        let end = world.wal.0.end();
+        world.queue.close_fence(5, &[1], end);
+        for (fences_below, is_unacknowledged) in [(5, false), (6, true)] {
+            let waiter = crate::internal::Waiter {
                 fences_below,
-                ..asker(&|_| false)
+                ..waiter(&|_| false)
             };
-            assert_eq!(world.queue.lacking(end, true, asker).is_none(), is_lacking);
+            assert_eq!(
+                world.queue.unacknowledged(end, true, waiter).is_none(),
+                is_unacknowledged
+            );
         }
     }
 }
@@ -341,20 +352,25 @@ fn an_earlier_fence_is_waited_for_even_if_its_target_left_without_a_record() {
 #[test]
 fn the_cursor_stays_before_held_records_that_are_written_again() {
     for routing in [Routing::default(), tenants(10)] {
-        for answers in [ACCEPTING, &|_| None] {
+        for responses in [ACCEPTING, &|_| None] {
             let mut world = World::new(routing.clone(), teams(4, 2));
-            world.queue.hold(1, &[1], world.log.0.end());
+            world.queue.close_fence(1, &[1], world.wal.0.end());
             world.run(10, 1, ACCEPTING);
-            world.run(6, 1, answers);
-            world.log.0.rewrite();
-            (0..3).for_each(|_| world.pass(6_000, answers));
-            let mut held = (world.log.0.entries.iter()).filter(|one| one.scrape.target.key == 1);
-            assert!(world.log.place_of(world.saved.0.0) <= held.next().unwrap().position);
-            world.queue.let_go(1, &[]);
+            world.run(6, 1, responses);
+            world.wal.0.rewrite();
+            (0..3).for_each(|_| world.pass(6_000, responses));
+            let mut held = world
+                .wal
+                .0
+                .entries
+                .iter()
+                .filter(|entry| entry.scrape.target.key == 1);
+            assert!(world.wal.place_of(world.saved.0.0) <= held.next().unwrap().position);
+            world.queue.open_fence(1, &[]);
             world.scrape(0, false);
             world.finish();
             world.assert_exact();
-            assert_eq!(world.queue.cursor().0, world.log.0.end());
+            assert_eq!(world.queue.cursor().0, world.wal.0.end());
         }
     }
 }
@@ -362,17 +378,17 @@ fn the_cursor_stays_before_held_records_that_are_written_again() {
 #[test]
 fn what_has_passed_a_held_target_is_not_sent_again_after_a_stop() {
     let mut world = World::new(Routing::default(), teams(4, 2));
-    let from = world.log.0.end();
-    world.queue.hold(1, &[1], from);
+    let from = world.wal.0.end();
+    world.queue.close_fence(1, &[1], from);
     world.run(20, 1, ACCEPTING);
     for _ in 0..2 {
         world.queue.flush();
         world.pass(1, ACCEPTING);
         assert!(world.queue.is_drained() && world.numbers(1).is_empty());
         world.crash();
-        world.queue.hold(1, &[1], from);
+        world.queue.close_fence(1, &[1], from);
     }
-    world.queue.let_go(1, &[]);
+    world.queue.open_fence(1, &[]);
     world.finish();
     world.assert_exact();
 }
@@ -380,23 +396,25 @@ fn what_has_passed_a_held_target_is_not_sent_again_after_a_stop() {
 #[test]
 fn a_handover_waits_only_for_the_tenant_that_lacks_samples() {
     let mut world = World::new(tenants(10), teams(4, 2));
-    world.queue.hold(1, &[0, 1], world.log.0.end());
+    world.queue.close_fence(1, &[0, 1], world.wal.0.end());
     (0..4).for_each(|target| world.scrape(target, false));
     (0..2).for_each(|_| world.pass(6_000, ACCEPTING));
     assert_eq!(Vec::from_iter(world.stored.keys()), [&2, &3]);
-    let end = world.log.0.end();
+    let end = world.wal.0.end();
     assert_eq!(
-        world.queue.lacking(end, true, asker(&|_| true)),
+        world.queue.unacknowledged(end, true, waiter(&|_| true)),
         Some(vec![])
     );
     assert_eq!(
-        world.queue.lacking(end, true, asker(&|key| key != 1)),
+        world
+            .queue
+            .unacknowledged(end, true, waiter(&|key| key != 1)),
         Some(vec!["t1"])
     );
-    world.queue.let_go(1, &["t0"]);
+    world.queue.open_fence(1, &["t0"]);
     world.pass(1, ACCEPTING);
     assert_eq!(Vec::from_iter(world.stored.keys()), [&1, &2, &3]);
-    world.queue.let_go(1, &[]);
+    world.queue.open_fence(1, &[]);
     world.finish();
     world.assert_exact();
 }
@@ -405,19 +423,24 @@ fn a_handover_waits_only_for_the_tenant_that_lacks_samples() {
 fn only_the_tenant_that_is_behind_waits_for_a_node_that_is_gone() {
     let mut world = World::new(tenants(10), teams(4, 2));
     (0..4).for_each(|target| world.scrape(target, false));
-    let limited: Answers<'_> = &|tenant| Some(if tenant == "t0" { 429 } else { 204 });
+    let limited: Responses<'_> = &|tenant| Some(if tenant == "t0" { 429 } else { 204 });
     (0..3).for_each(|_| world.pass(6_000, limited));
-    world.queue.hold(1, &[EVERY_TARGET], world.log.0.end());
+    world
+        .queue
+        .close_fence(1, &[EVERY_TARGET], world.wal.0.end());
     (0..4).for_each(|target| world.scrape(target, false));
-    assert_eq!(world.queue.behind(at(1_000).unix_ms), Some(vec!["t0"]));
-    world.queue.let_go(1, &["t0"]);
+    assert_eq!(
+        world.queue.tenants_behind(at(1_000).unix_ms),
+        Some(vec!["t0"])
+    );
+    world.queue.open_fence(1, &["t0"]);
     (0..3).for_each(|_| world.pass(6_000, ACCEPTING));
     assert_eq!(
         [0, 1, 2, 3].map(|target| world.numbers(target).len()),
         [1, 2, 1, 2]
     );
-    assert_eq!(world.queue.behind(at(1_000).unix_ms), Some(vec![]));
-    world.queue.let_go(1, &[]);
+    assert_eq!(world.queue.tenants_behind(at(1_000).unix_ms), Some(vec![]));
+    world.queue.open_fence(1, &[]);
     world.finish();
     world.assert_exact();
 }
@@ -428,16 +451,16 @@ enum Step {
         targets: u16,
         is_heavy: bool,
     },
-    /// Each tenant's two bits choose its answer.
+    /// Each tenant's two bits choose its response.
     Poll {
         ms: u64,
-        answers: u16,
+        responses: u16,
     },
     /// Without targets, the fence is for all.
     Hold(Option<u16>),
     LetGo {
         nth: usize,
-        lacking: u16,
+        unacknowledged: u16,
     },
     /// A cap deletes so many of the oldest records.
     Cap(usize),
@@ -449,13 +472,14 @@ enum Step {
 fn step() -> impl Strategy<Value = Step> {
     let ms = prop::sample::select(vec![0, 300, 1_500, 6_000]);
     let scrape = |(targets, is_heavy)| Step::Scrape { targets, is_heavy };
-    let answers = prop_oneof![any::<u16>(), Just(0), Just(0xaaaa)];
-    let lacking = prop_oneof![any::<u16>(), Just(0)];
+    let responses = prop_oneof![any::<u16>(), Just(0), Just(0xaaaa)];
+    let unacknowledged = prop_oneof![any::<u16>(), Just(0)];
     prop_oneof![
         16 => any::<(u16, bool)>().prop_map(scrape),
-        24 => (ms, answers).prop_map(|(ms, answers)| Step::Poll { ms, answers }),
+        24 => (ms, responses).prop_map(|(ms, responses)| Step::Poll { ms, responses }),
         3 => prop::option::weighted(0.7, any::<u16>()).prop_map(Step::Hold),
-        4 => (0..4_usize, lacking).prop_map(|(nth, lacking)| Step::LetGo { nth, lacking }),
+        4 => (0..4_usize, unacknowledged)
+            .prop_map(|(nth, unacknowledged)| Step::LetGo { nth, unacknowledged }),
         1 => (1..20_usize).prop_map(Step::Cap),
         2 => Just(Step::Crash),
         2 => Just(Step::Stop),
@@ -476,9 +500,12 @@ struct Fence {
 }
 
 impl Fence {
-    fn tell_lacking(&self, queue: &mut EndpointQueue) {
-        let lacking = (0..6).filter(|team| self.teams >> team & 1 == 1);
-        queue.let_go(self.id, &Vec::from_iter(lacking.map(|team| TEAMS[team])));
+    fn tell_unacknowledged(&self, queue: &mut EndpointQueue) {
+        let unacknowledged = (0..6).filter(|team| self.teams >> team & 1 == 1);
+        queue.open_fence(
+            self.id,
+            &Vec::from_iter(unacknowledged.map(|team| TEAMS[team])),
+        );
     }
 
     fn holds(&self, target: usize, number: u64, has_tenants: bool) -> bool {
@@ -506,11 +533,13 @@ proptest! {
             ..Routing::default()
         };
         let mut world = World::new(routing, teams(12, 6));
-        world.log.0.pending_every = pending_every;
+        world.wal.0.pending_every = pending_every;
         let chosen = |bits: u16| Vec::from_iter((0..12).filter(|target| bits >> target & 1 == 1));
-        let (mut fences, mut dropped) = (Vec::<Fence>::new(), 0);
+        let mut fences = Vec::<Fence>::new();
+let mut dropped = 0;
         // The time of each target's scrapes, and those that a cap has deleted.
-        let (mut times, mut deleted) = (vec![Vec::new(); 12], BTreeSet::new());
+        let mut times = vec![Vec::new(); 12];
+let mut deleted = BTreeSet::new();
         for (id, step) in (0..).zip(steps) {
             match step {
                 Step::Scrape { targets, is_heavy } => {
@@ -520,38 +549,40 @@ proptest! {
                         times[target as usize].push(world.now_ms);
                     }
                 }
-                Step::Poll { ms, answers } => {
+                Step::Poll { ms, responses } => {
                     world.now_ms += ms;
-                    let bits = |tenant: &str| answers >> (2 * (tenant.as_bytes()[1] - b'0')) & 3;
+                    let bits = |tenant: &str| responses >> (2 * (tenant.as_bytes()[1] - b'0')) & 3;
                     let codes = [Some(204), Some(204), Some(503), None];
                     world.step(&|tenant| codes[usize::from(bits(tenant))], 8);
                     world.review();
                     for target in (0..12).filter(|_| window_ms.is_none()) {
                         let newest = world.numbers(target).into_iter().max();
                         let holds =
-                            |it: &Fence| newest.is_some_and(|n| it.holds(target, n, has_tenants));
+                            |fence: &Fence| newest
+                                .is_some_and(|n| fence.holds(target, n, has_tenants));
                         prop_assert!(!fences.iter().any(holds), "{target} has passed a fence");
                     }
                 }
                 Step::Hold(targets) => {
                     let targets = targets.map_or(vec![EVERY_TARGET], chosen);
-                    let from = world.log.0.end();
+                    let from = world.wal.0.end();
                     let numbers = world.targets.iter().map(|(_, number)| *number).collect();
-                    world.queue.hold(id, &targets, from);
+                    world.queue.close_fence(id, &targets, from);
                     fences.push(Fence { id, targets, from, numbers, teams: 0x3f });
                 }
-                Step::LetGo { nth, lacking } => {
+                Step::LetGo { nth, unacknowledged } => {
                     let Some(fence) = fences.get_mut(nth) else { continue };
-                    fence.teams &= lacking;
-                    fence.tell_lacking(&mut world.queue);
+                    fence.teams &= unacknowledged;
+                    fence.tell_unacknowledged(&mut world.queue);
                     fences.retain(|fence| fence.teams > 0);
                 }
-                Step::Cap(count) if has_cap && count < world.log.0.entries.len().max(1) => {
-                    let gone = Vec::from_iter(world.log.0.entries.drain(..count));
-                    world.queue.lose_by(gone[count - 1].end, Cause::DiskUsage, 0);
+                Step::Cap(count) if has_cap && count < world.wal.0.entries.len().max(1) => {
+                    let gone = Vec::from_iter(world.wal.0.entries.drain(..count));
+                    world.queue.skip_deleted(gone[count - 1].end, Cause::DiskUsage, 0);
                     world.step(&|_| None, 8);
                     let gone = gone.iter().map(|entry| &entry.scrape);
-                    deleted.extend(gone.map(|one| (one.target.key as usize, one.values[0] as u64)));
+                    deleted.extend(gone
+                        .map(|scrape| (scrape.target.key as usize, scrape.values[0] as u64)));
                 }
                 Step::Crash | Step::Stop if may_crash => {
                     if matches!(step, Step::Stop) {
@@ -561,15 +592,15 @@ proptest! {
                     dropped += world.queue.stats().samples_dropped.iter().sum::<u64>();
                     world.crash();
                     for fence in fences.iter().rev() {
-                        world.queue.hold(fence.id, &fence.targets, fence.from);
-                        fence.tell_lacking(&mut world.queue);
+                        world.queue.close_fence(fence.id, &fence.targets, fence.from);
+                        fence.tell_unacknowledged(&mut world.queue);
                     }
                 }
                 Step::Cap(_) | Step::Crash | Step::Stop => {}
             }
         }
-        world.log.0.pending_every = 0;
-        fences.iter().for_each(|fence| world.queue.let_go(fence.id, &[]));
+        world.wal.0.pending_every = 0;
+        fences.iter().for_each(|fence| world.queue.open_fence(fence.id, &[]));
         world.finish();
         let stats = world.queue.stats();
         let arrived = world.stored.values().map(Vec::len).sum::<usize>() as u64;
@@ -577,13 +608,15 @@ proptest! {
         // A cap drops a batch whole, with the later records that it has.
         dropped += stats.samples_dropped.iter().sum::<u64>();
         for (target, times) in times.iter().enumerate() {
-            let (mut seen, mut newest_ms) = (BTreeSet::new(), 0);
+            let mut seen = BTreeSet::new();
+let mut newest_ms = 0;
             for number in world.numbers(target) {
-                let (is_new, at_ms) = (seen.insert(number), times[number as usize]);
+                let is_new = seen.insert(number);
+let at_ms = times[number as usize];
                 prop_assert!(is_new || may_crash, "{number} of {target} came twice");
                 newest_ms = at_ms.max(newest_ms);
                 let is_taken = !is_new || newest_ms - at_ms <= window_ms.unwrap_or(0);
-                // What was dropped with its batch is still in the log, and comes after a crash.
+                // What was dropped with its batch is still in the WAL, and comes after a crash.
                 let was_dropped = may_crash && dropped > 0;
                 prop_assert!(is_taken || was_dropped, "{number} of {target} came too late");
                 dropped -= u64::from(!is_taken);
@@ -601,7 +634,8 @@ proptest! {
 /// Ten samples a second, an outage of `outage_s`, and then a receiver that takes `speed(second)`
 /// requests of ten samples each second. `watch` sees the world after each such second.
 fn catch_up(
-    (window_s, outage_s): (u64, u64),
+    window_s: u64,
+    outage_s: u64,
     speed: impl Fn(u64) -> u32,
     mut watch: impl FnMut(u64, &mut World),
 ) -> World {
@@ -636,7 +670,7 @@ fn catch_up(
     world
 }
 
-fn order(world: &World) -> Option<Order> {
+fn order(world: &World) -> Option<SendOrder> {
     world.queue.routing_stats(at(0)).order
 }
 
@@ -644,22 +678,26 @@ fn order(world: &World) -> Option<Order> {
 fn fresh_samples_go_first_and_both_positions_survive_a_crash() {
     let watch = |second, world: &mut World| {
         if second == 20 {
-            assert_eq!(order(world), Some(Order::FreshFirst));
+            assert_eq!(order(world), Some(SendOrder::FreshFirst));
             world.crash();
-            // Coming back from an old log, with a handover that outlasts the backlog.
-            let ((cursor, parts), end) = (&world.saved, world.log.0.end());
-            world.queue.hold(1, &[99], end);
-            world.queue.go_on_in(*cursor, parts, end, at(world.now_ms));
+            // Coming back from an old WAL, with a handover that outlasts the backlog.
+            let (cursor, parts) = &world.saved;
+            let end = world.wal.0.end();
+            world.queue.close_fence(1, &[99], end);
+            world
+                .queue
+                .resume_in_wal(*cursor, parts, end, at(world.now_ms));
         } else if second == 200 {
-            assert_eq!(order(world), Some(Order::OldestFirst));
-            world.queue.let_go(1, &[]);
+            assert_eq!(order(world), Some(SendOrder::OldestFirst));
+            world.queue.open_fence(1, &[]);
         } else if second == 25 {
-            let (numbers, scrapes) = (world.numbers(0), world.targets[0].1);
+            let numbers = world.numbers(0);
+            let scrapes = world.targets[0].1;
             assert!(numbers.iter().max() >= Some(&(scrapes - 2)));
             assert!(!numbers.contains(&190), "the backlog is still under way");
         }
     };
-    let mut world = catch_up((600, 200), |_| 4, watch);
+    let mut world = catch_up(600, 200, |_| 4, watch);
     assert!(world.numbers(0).len() <= 500 + 40, "little is sent twice");
     assert!(matches!(
         world.queue.take_events()[..],
@@ -670,11 +708,11 @@ fn fresh_samples_go_first_and_both_positions_survive_a_crash() {
 #[test]
 fn fresh_samples_wait_while_the_window_is_too_small() {
     let watch = |second, world: &mut World| match second {
-        10 => assert_eq!(order(world), Some(Order::WindowTooSmall)),
-        60 => assert_eq!(order(world), Some(Order::FreshFirst)),
+        10 => assert_eq!(order(world), Some(SendOrder::WindowTooSmall)),
+        60 => assert_eq!(order(world), Some(SendOrder::FreshFirst)),
         _ => {}
     };
-    let mut world = catch_up((100, 200), |_| 4, watch);
+    let mut world = catch_up(100, 200, |_| 4, watch);
     let events = world.queue.take_events();
     assert!(matches!(events[0], Event::WindowTooSmall { .. }));
 }
@@ -682,12 +720,12 @@ fn fresh_samples_wait_while_the_window_is_too_small() {
 #[test]
 fn fresh_samples_wait_again_when_the_receiver_slows_down() {
     let watch = |second, world: &mut World| match second {
-        9 => assert_eq!(order(world), Some(Order::FreshFirst)),
-        150 => assert_eq!(order(world), Some(Order::WindowTooSmall)),
+        9 => assert_eq!(order(world), Some(SendOrder::FreshFirst)),
+        150 => assert_eq!(order(world), Some(SendOrder::WindowTooSmall)),
         _ => {}
     };
     let speed = |second| if (10..200).contains(&second) { 1 } else { 4 };
-    catch_up((150, 100), speed, watch);
+    catch_up(150, 100, speed, watch);
 }
 
 fn fresh_first(window_s: u64, routing: Routing) -> Routing {
@@ -697,7 +735,7 @@ fn fresh_first(window_s: u64, routing: Routing) -> Routing {
     }
 }
 
-const DOWN: Answers<'static> = &|_| Some(503);
+const DOWN: Responses<'static> = &|_| Some(503);
 
 #[test]
 fn held_targets_are_fresh_soon_after_an_outage_and_their_backlog_waits() {
@@ -706,13 +744,13 @@ fn held_targets_are_fresh_soon_after_an_outage_and_their_backlog_waits() {
         for (targets, backlog_s) in [(0, 100), (EVERY_TARGET, 100), (EVERY_TARGET, 0)] {
             let mut world = World::new(fresh_first(3_600, routing.clone()), teams(10, 2));
             world.run(backlog_s, 1, DOWN);
-            world.queue.hold(1, &[targets], world.log.0.end());
+            world.queue.close_fence(1, &[targets], world.wal.0.end());
             world.run(200, 1, DOWN);
             world.run(12, 3, ACCEPTING);
             assert!((0..10).all(|target| world.is_fresh(target)));
             world.run(300, 3, ACCEPTING);
             assert!(!world.numbers(0).contains(&backlog_s));
-            world.queue.let_go(1, &[]);
+            world.queue.open_fence(1, &[]);
             world.finish();
             world.assert_complete();
         }
@@ -720,13 +758,13 @@ fn held_targets_are_fresh_soon_after_an_outage_and_their_backlog_waits() {
 }
 
 #[test]
-fn what_sealed_logs_take_of_a_rate_limit_counts_as_spare_speed() {
-    for (beside_per_s, expected) in [(0, Order::WindowTooSmall), (30, Order::FreshFirst)] {
+fn what_sealed_wals_take_of_a_rate_limit_counts_as_spare_speed() {
+    for (beside_per_s, expected) in [(0, SendOrder::WindowTooSmall), (30, SendOrder::FreshFirst)] {
         let mut world = World::new(fresh_first(3_600, Routing::default()), teams(10, 2));
         world.run(100, 1, DOWN);
         // The queue itself gets less than is logged.
         for second in 0..30 {
-            world.queue.set_sent_beside(second * beside_per_s);
+            world.queue.set_sent_by_other_wals(second * beside_per_s);
             world.run(1, (second % 2) as u32, ACCEPTING);
         }
         assert_eq!(order(&world), Some(expected));
@@ -737,12 +775,18 @@ fn what_sealed_logs_take_of_a_rate_limit_counts_as_spare_speed() {
 fn no_fence_is_passed_that_waits_for_samples_beyond_the_window() {
     for routing in [Routing::default(), tenants(10)] {
         let mut world = World::new(fresh_first(600, routing), teams(10, 2));
-        world.queue.hold(1, &[EVERY_TARGET], world.log.0.end());
-        world.queue.set_awaited(1, Some(at(0).unix_ms - 500_000));
+        world
+            .queue
+            .close_fence(1, &[EVERY_TARGET], world.wal.0.end());
+        world
+            .queue
+            .set_fence_awaited_ms(1, Some(at(0).unix_ms - 500_000));
         world.run(30, 3, ACCEPTING);
         assert!(world.stored.is_empty());
-        assert_eq!(order(&world), Some(Order::WindowTooSmall));
-        world.queue.set_awaited(1, Some(at(0).unix_ms - 100_000));
+        assert_eq!(order(&world), Some(SendOrder::WindowTooSmall));
+        world
+            .queue
+            .set_fence_awaited_ms(1, Some(at(0).unix_ms - 100_000));
         world.run(10, 3, ACCEPTING);
         assert!(world.is_fresh(0));
     }
@@ -751,7 +795,7 @@ fn no_fence_is_passed_that_waits_for_samples_beyond_the_window() {
 #[test]
 fn each_tenant_is_fresh_within_its_own_window_also_after_a_crash() {
     let mut world = World::new(fresh_first(600, tenants(10)), teams(9, 3));
-    let one_fails: Answers<'_> = &|tenant| Some(if tenant == "t0" { 503 } else { 204 });
+    let one_fails: Responses<'_> = &|tenant| Some(if tenant == "t0" { 503 } else { 204 });
     world.run(400, 1, one_fails);
     world.run(300, 1, DOWN);
     for _ in 0..2 {
@@ -770,17 +814,22 @@ fn each_tenant_is_fresh_within_its_own_window_also_after_a_crash() {
 }
 
 #[test]
-fn the_log_is_not_read_while_everything_is_held() {
+fn the_wal_is_not_read_while_everything_is_held() {
     for routing in [Routing::default(), tenants(10)] {
         let mut world = World::new(routing, teams(10, 2));
-        let start = world.log.0.end();
-        world.queue.hold(1, &[EVERY_TARGET], start);
+        let start = world.wal.0.end();
+        world.queue.close_fence(1, &[EVERY_TARGET], start);
         world.run(30, 1, ACCEPTING);
-        assert_eq!((world.log.1, world.saved.0.0), (1, start));
+        assert_eq!((world.wal.1, world.saved.0.0), (1, start));
         assert_eq!(world.queue.stats().lag_ms(at(30_000).unix_ms), 30_000);
-        let end = world.log.0.end();
-        assert_eq!(world.queue.lacking(end, true, asker(&|key| key < 10)), None);
-        world.queue.let_go(1, &[]);
+        let end = world.wal.0.end();
+        assert_eq!(
+            world
+                .queue
+                .unacknowledged(end, true, waiter(&|key| key < 10)),
+            None
+        );
+        world.queue.open_fence(1, &[]);
         world.finish();
         world.assert_exact();
     }
@@ -802,7 +851,7 @@ fn the_parts_of_f3ba5ddf_tell_what_has_been_sent() {
     ] {
         let mut world = World::new(routing, teams(2, 2));
         (0..8).for_each(|record| world.scrape(record % 2, false));
-        let place = |record: usize| world.log.0.entries[record].position;
+        let place = |record: usize| world.wal.0.entries[record].position;
         let parts = parts.map(|(name, record)| Part {
             name: name.into(),
             low_water: place(record),
@@ -821,7 +870,7 @@ fn pushed_and_scraped_tenants_take_no_places_from_each_other() {
     let mut world = World::new(tenants(1), (0..4).map(|n| format!("t{n}")));
     for pushed in [0, 2] {
         let route = &mut world.targets[pushed].0.route;
-        let own = route.endpoints.iter().map(|one| &**one);
+        let own = route.endpoints.iter().map(|endpoint| &**endpoint);
         *route = Route::new([Route::PUSHED].into_iter().chain(own));
     }
     world.scrape(0, false);

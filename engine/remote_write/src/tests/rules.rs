@@ -6,34 +6,36 @@
 use super::bench::{Bench, name, small, source, status, written};
 use super::decode::decode_body;
 use crate::{DropCause, SendResult};
-use ringscrape_model::settings::{Endpoint, ProtobufMessage};
+use ringscrape_model::settings::{EndpointConfig, ProtobufMessage};
 use std::collections::HashSet;
 
-fn version_2() -> Endpoint {
-    Endpoint {
+fn version_2() -> EndpointConfig {
+    EndpointConfig {
         protobuf_message: ProtobufMessage::Version2,
         ..small()
     }
 }
 
 /// Gives every request the same response for a minute. Returns how many bodies were resent.
-fn repeated(endpoint: Endpoint, answer: &SendResult) -> usize {
+fn repeated(endpoint: EndpointConfig, response: &SendResult) -> usize {
     let mut bench = Bench::new(endpoint);
     bench.scrape(&source(1, 10));
-    let (mut seen, mut repeated) = (HashSet::new(), 0);
+    let mut seen = HashSet::new();
+    let mut repeated = 0;
     for _ in 0..600 {
         for request in bench.after_ms(100) {
             repeated += usize::from(!seen.insert(request.body.clone()));
-            bench.answer(&request, answer);
+            bench.respond(&request, response);
         }
     }
     repeated
 }
 
 /// Refuses one series in each of three targets. Returns the samples in bodies that were resent.
-fn repeated_samples(endpoint: Endpoint, refusal: &SendResult) -> u32 {
+fn repeated_samples(endpoint: EndpointConfig, refusal: &SendResult) -> u32 {
     let mut bench = Bench::new(endpoint);
-    let (mut seen, mut repeated) = (HashSet::new(), 0);
+    let mut seen = HashSet::new();
+    let mut repeated = 0;
     for key in 0..3 {
         bench.scrape(&source(key, 10));
         bench.run_for(20_000, |request| {
@@ -41,7 +43,7 @@ fn repeated_samples(endpoint: Endpoint, refusal: &SendResult) -> u32 {
             match decode_body(&request.body)
                 .series
                 .iter()
-                .any(|one| name(one) == "m6")
+                .any(|series| name(series) == "m6")
             {
                 true => refusal.clone(),
                 false => written(204, "", request.samples.into()),
@@ -104,19 +106,20 @@ fn a_429_is_waited_for_if_that_is_configured() {
 #[test]
 fn samples_of_a_series_are_in_flight_one_after_the_other() {
     let mut bench = Bench::new(small());
-    let (one, other) = (source(1, 10), source(2, 10));
+    let one = source(1, 10);
+    let other = source(2, 10);
     for source in [&one, &other, &one] {
         bench.scrape(source);
         bench.now_ms += 1;
     }
     let requests = bench.poll();
     assert_eq!(requests.len(), 2, "of two targets");
-    bench.answer(&requests[0], &status(503, ""));
+    bench.respond(&requests[0], &status(503, ""));
     assert!(bench.poll().is_empty(), "the next must not overtake it");
     let again = bench.after_ms(30).remove(0);
     assert_eq!(again.body, requests[0].body);
-    bench.answer(&again, &status(204, ""));
-    let next = decode_body(&bench.one().body);
+    bench.respond(&again, &status(204, ""));
+    let next = decode_body(&bench.only_request().body);
     assert!(next.series[0].samples[0].1 > decode_body(&again.body).series[0].samples[0].1);
 }
 
@@ -128,8 +131,8 @@ fn in_2_0_a_missing_header_means_that_nothing_is_written() {
     let mut bench = Bench::new(version_2());
     bench.send(&source(1, 10), &status(204, ""));
     assert_eq!(bench.queue.stats().samples_sent, 0);
-    let again = bench.one();
-    bench.answer(&again, &status(204, ""));
+    let again = bench.only_request();
+    bench.respond(&again, &status(204, ""));
     assert_eq!(bench.queue.stats().samples_sent, 10);
 }
 

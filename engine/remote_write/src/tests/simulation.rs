@@ -1,12 +1,12 @@
-//! Runs a queue against a simulated log, network and receiver, and checks for loss and reordering.
+//! Runs a queue against a simulated WAL, network and receiver, and checks for loss and reordering.
 //!
 //! All randomness comes from one seed. The receiver behaves as Prometheus does: it refuses a whole
 //! request if one sample is out of order or one series is invalid ("poisoned").
 
 use super::bench::{Rng, Source, now_of, queue_options, series_of, source};
 use super::decode::{TimeSeries, decode_body};
-use super::log::Log;
 use super::model::{endpoint, route};
+use super::wal::Wal;
 use crate::compress::request::Form;
 use crate::queue::retry::Written;
 use crate::{
@@ -46,8 +46,9 @@ impl Receiver {
         }
         let mut new = Stored::new();
         for series in request {
-            // A log may end with poisoned samples, after which only a canary can pass.
-            if series.labels[0].1 == crate::encode::canary::NAME && !self.poisoned.is_empty() {
+            // A WAL may end with poisoned samples, after which only a canary can pass.
+            if series.labels[0].1 == crate::encode::canary::CANARY_NAME && !self.poisoned.is_empty()
+            {
                 assert_eq!(series.samples[0].0, ringscrape_wal::scrape::STALE_NAN_BITS);
                 continue;
             }
@@ -96,13 +97,13 @@ struct Flight {
     request: Request,
     series: Vec<TimeSeries>,
     arrives_ms: Option<u64>,
-    answers_ms: u64,
-    answer: Option<SendResult>,
+    responses_ms: u64,
+    response: Option<SendResult>,
 }
 
 struct World {
     rng: Rng,
-    log: Log,
+    wal: Wal,
     receiver: Receiver,
     message: ProtobufMessage,
     queue: ShardQueue,
@@ -111,11 +112,11 @@ struct World {
     faults_percent: u64,
     saved: (Position, Position),
     saved_at_ms: u64,
-    /// The queue's low-water mark (the log position before which everything has been sent) at the
+    /// The queue's low-water mark (the WAL position before which everything has been sent) at the
     /// last call of `check_mark`.
     checked: Position,
     targets: Vec<Source>,
-    /// Samples that are in the log for this endpoint.
+    /// Samples that are in the WAL for this endpoint.
     logged: Stored,
     restarts: u64,
     fell_back: u64,
@@ -147,14 +148,14 @@ impl World {
         };
         let refusals = [None, None, Some(204), Some(400), Some(406), Some(415)];
         let refuses_v2 = refusals[rng.below(6) as usize];
-        let mut log = Log::new();
+        let mut wal = Wal::new();
         if rng.chance(50) {
-            log.pending_every = 7;
+            wal.pending_every = 7;
         }
         let now = Now::default();
-        let queue = new_queue(message, (log.end(), log.end()), log.end(), now);
+        let queue = new_queue(message, (wal.end(), wal.end()), wal.end(), now);
         Self {
-            log,
+            wal,
             message,
             receiver: Receiver {
                 poisoned,
@@ -179,7 +180,7 @@ impl World {
         }
     }
 
-    /// Logs a scrape. With `other` it is for another endpoint.
+    /// Appends a scrape. With `other` it is for another endpoint.
     fn scrape(&mut self, key: usize, other: bool) {
         let timestamp_ms = self.now_ms as i64;
         let mut scrape = self.targets[key].scrape(timestamp_ms, || self.rng.below(1_000) as f64);
@@ -191,7 +192,7 @@ impl World {
                 series.push((timestamp_ms, value.to_bits()));
             }
         }
-        self.log.append(scrape);
+        self.wal.append(scrape);
     }
 
     fn poll(&mut self) {
@@ -199,7 +200,7 @@ impl World {
         let mut requests = Vec::new();
         let free = REQUESTS_MAX - in_flight;
         self.queue
-            .poll(&mut self.log, now_of(self.now_ms), free, &mut requests);
+            .poll(&mut self.wal, now_of(self.now_ms), free, &mut requests);
         assert!(requests.len() <= free as usize);
         for notice in self.queue.take_notices() {
             let shown = |labels: &Vec<(String, String)>| {
@@ -221,14 +222,14 @@ impl World {
             assert_eq!(series.len(), request.samples as usize);
             self.check_no_target_twice(&series);
             let arrives_ms = self.now_ms + 1 + self.rng.below(500);
-            let answers_ms = arrives_ms + 1 + self.rng.below(500);
+            let responses_ms = arrives_ms + 1 + self.rng.below(500);
             let lost = self.rng.chance(self.faults_percent);
             self.flights.push(Flight {
                 request,
                 series,
                 arrives_ms: (!lost).then_some(arrives_ms),
-                answers_ms,
-                answer: lost.then(|| SendResult::Failed("lost".to_owned())),
+                responses_ms,
+                response: lost.then(|| SendResult::Failed("lost".to_owned())),
             });
         }
     }
@@ -237,14 +238,16 @@ impl World {
     /// series, which are of the same scrape unless they were pushed.
     fn check_no_target_twice(&self, series: &[TimeSeries]) {
         let identity = |series: &TimeSeries| (series.labels[1].1.clone(), series.samples[0].1);
-        let has_target = |series: &&TimeSeries| series.labels[0].1 != crate::encode::canary::NAME;
+        let has_target =
+            |series: &&TimeSeries| series.labels[0].1 != crate::encode::canary::CANARY_NAME;
         for flight in &self.flights {
             for there in flight.series.iter().filter(has_target) {
                 for here in series.iter().filter(has_target) {
-                    let (a, b) = (identity(there), identity(here));
+                    let a = identity(there);
+                    let b = identity(here);
                     // Suspects have requests of their own, which need not begin at the same scrape.
                     let is_apart = !self.receiver.poisoned.is_empty();
-                    let is_in_order = a.0 != b.0 || a.1 == b.1 || is_apart || self.log.is_pushed;
+                    let is_in_order = a.0 != b.0 || a.1 == b.1 || is_apart || self.wal.is_pushed;
                     assert!(is_in_order, "{a:?} and {b:?} in flight");
                     assert!(there.labels != here.labels, "{:?}", here.labels);
                 }
@@ -258,7 +261,8 @@ impl World {
                 flight.arrives_ms = None;
                 let faulty = self.rng.chance(self.faults_percent);
                 let refused_unseen = faulty && self.rng.chance(50);
-                let (mut code, mut reason) = (503, "");
+                let mut code = 503;
+                let mut reason = "";
                 let mut retry_after_ms = None;
                 if refused_unseen {
                     code = [429, 500, 503][self.rng.below(3) as usize];
@@ -268,10 +272,10 @@ impl World {
                         // Inject a fault: the samples are stored, but the response reports an
                         // error.
                         (204, _) if faulty => (code, ""),
-                        answer => answer,
+                        response => response,
                     };
                 }
-                flight.answer = Some(SendResult::Status {
+                flight.response = Some(SendResult::Status {
                     code,
                     retry_after_ms,
                     reason: reason.to_owned(),
@@ -280,25 +284,26 @@ impl World {
             }
         }
         let now = now_of(self.now_ms);
-        let has_ended = |flight: &mut Flight| flight.answers_ms <= self.now_ms;
+        let has_ended = |flight: &mut Flight| flight.responses_ms <= self.now_ms;
         for flight in self.flights.extract_if(.., has_ended) {
-            let answer = flight.answer.expect("it has arrived or is lost");
-            self.queue.on_result(flight.request.id, &answer, 1_000, now);
+            let response = flight.response.expect("it has arrived or is lost");
             self.queue
-                .on_result(RequestId(u64::MAX), &answer, 1_000, now);
+                .on_result(flight.request.id, &response, 1_000, now);
+            self.queue
+                .on_result(RequestId(u64::MAX), &response, 1_000, now);
         }
     }
 
-    /// Checks that every sample before the queue's low-water mark (the log position before which
+    /// Checks that every sample before the queue's low-water mark (the WAL position before which
     /// everything has been sent) is stored at the receiver or was refused.
     fn check_mark(&mut self) {
         let (low_water, highest_sent) = self.queue.cursor();
-        assert!(low_water <= self.log.end() && highest_sent <= self.log.end());
+        assert!(low_water <= self.wal.end() && highest_sent <= self.wal.end());
         assert!(low_water >= self.checked, "the mark went back");
         let from = self.checked;
-        let at = |position| self.log.entries.partition_point(|e| e.position < position);
+        let at = |position| self.wal.entries.partition_point(|e| e.position < position);
         self.checked = low_water;
-        for entry in &self.log.entries[at(from)..at(low_water)] {
+        for entry in &self.wal.entries[at(from)..at(low_water)] {
             if !entry.scrape.route.has("test") {
                 continue;
             }
@@ -323,7 +328,7 @@ impl World {
                 self.receiver.take(flight.request.form, &flight.series);
             }
         }
-        self.log.segment += 1;
+        self.wal.segment += 1;
         let saved = if self.rng.chance(50) {
             self.queue.cursor()
         } else {
@@ -331,7 +336,7 @@ impl World {
         };
         self.checked = saved.0;
         let now = now_of(self.now_ms);
-        self.queue = new_queue(self.message, saved, self.log.end(), now);
+        self.queue = new_queue(self.message, saved, self.wal.end(), now);
     }
 
     fn run(&mut self) {
@@ -341,7 +346,7 @@ impl World {
         let mut is_extended = false;
         for step in 0..20_000 {
             let drained =
-                self.queue.is_drained() && self.queue.cursor().0 >= self.log.records_end();
+                self.queue.is_drained() && self.queue.cursor().0 >= self.wal.records_end();
             self.now_ms += 1 + self.rng.below(100);
             if step > steps && drained {
                 // After an unclear error zstd gets a second try, which takes one more request.
@@ -396,7 +401,7 @@ fn new_queue(
     let mut options = queue_options(endpoint, cursor, run_start);
     // A rate limit this high is never reached by searches for refused series.
     options.isolation_requests_per_s = 1_000.0;
-    ShardQueue::new(options, now)
+    ShardQueue::open(options, now)
 }
 
 fn simulate(seed: u64) -> Result<(), TestCaseError> {
@@ -458,7 +463,7 @@ proptest! {
 fn pushed_samples_arrive_in_order_too() {
     for seed in 0..64 {
         let mut world = World::new(seed);
-        world.log.is_pushed = true;
+        world.wal.is_pushed = true;
         check(world).unwrap_or_else(|error| panic!("seed {seed}: {error}"));
     }
 }
@@ -499,7 +504,7 @@ fn a_restart_after_a_needless_fallback_uses_2_0_again() {
 }
 
 #[test]
-fn zstd_is_given_up_at_a_second_try_that_was_due_when_the_log_ended() {
+fn zstd_is_given_up_at_a_second_try_that_was_due_when_the_wal_ended() {
     simulate(11_796_204_575_828_905_630).expect("everything arrives");
 }
 

@@ -1,15 +1,16 @@
 //! Checks that the URLs of one entry together get each series as often as `copies` says.
 
 use super::decode::decode_body;
-use super::log::Log;
 use super::model::{Plain, block, endpoint, layout, map, plain, scrape, whole};
-use crate::queue::endpoint::is_for;
-use crate::{DropCause, Now, QueueOptions, ShardQueue};
+use super::wal::Wal;
+use crate::queue::QueueSettings;
+use crate::queue::endpoint::is_series_for;
+use crate::{DropCause, Now, ShardQueue};
 use proptest::prelude::*;
-use ringscrape_model::division::Division;
+use ringscrape_model::division::SeriesDivision;
 use ringscrape_model::relabel::{RuleConfig, Rules};
 use ringscrape_model::routing::{Routing, Spread};
-use ringscrape_model::settings::{Endpoint, ProtobufMessage};
+use ringscrape_model::settings::{EndpointConfig, ProtobufMessage};
 use ringscrape_wal::cursor::CursorSet;
 use ringscrape_wal::definition::Route;
 use ringscrape_wal::scrape::{Position, Scrape};
@@ -21,7 +22,12 @@ fn identity(url: usize) -> String {
     format!("n http://{url}/")
 }
 
-fn member(url: usize, urls: usize, (labels, is_without): (&[&str], bool), copies: u32) -> Endpoint {
+fn member(
+    url: usize,
+    urls: usize,
+    (labels, is_without): (&[&str], bool),
+    copies: u32,
+) -> EndpointConfig {
     let spread = Spread {
         members: (0..urls).map(identity).collect(),
         labels: labels.iter().map(|name| (*name).to_owned()).collect(),
@@ -34,63 +40,74 @@ fn member(url: usize, urls: usize, (labels, is_without): (&[&str], bool), copies
     };
     let mut endpoint = endpoint();
     endpoint.identity = identity(url);
-    endpoint = endpoint.with_settings(|own| own.routing = routing);
+    endpoint.routing = routing;
     endpoint
 }
 
 /// The series that `endpoint` sends of scrapes that were logged for so many URLs.
-fn sent(endpoint: &Endpoint, scrapes: &[Scrape], urls: usize) -> Vec<Series> {
+fn sent(endpoint: &EndpointConfig, scrapes: &[Scrape], urls: usize) -> Vec<Series> {
     sent_after(&[], endpoint, scrapes, urls)
 }
 
-/// Like `sent`, if the log says that the endpoint had these `former` identities.
+/// Like `sent`, if the WAL says that the endpoint had these `former` identities.
 fn sent_after(
     former: &[Box<str>],
-    endpoint: &Endpoint,
+    endpoint: &EndpointConfig,
     scrapes: &[Scrape],
     urls: usize,
 ) -> Vec<Series> {
     let members = Vec::from_iter((0..urls).map(identity));
-    let route = Route::new(["test"].into_iter().chain(members.iter().map(|one| &**one)));
+    let route = Route::new(
+        ["test"]
+            .into_iter()
+            .chain(members.iter().map(|member| &**member)),
+    );
     sent_by_route(former, endpoint, scrapes, &route)
 }
 
 /// The route that the three URLs of an entry with these settings have.
-fn route_of(endpoint: &Endpoint) -> Arc<Route> {
-    let (members, division) = ([0, 1, 2].map(identity), Division::route_entry(endpoint));
-    let members = members.iter().map(|one| &**one).chain(division.as_deref());
+fn route_of(endpoint: &EndpointConfig) -> Arc<Route> {
+    let members = [0, 1, 2].map(identity);
+    let division = SeriesDivision::route_entry(endpoint);
+    let members = members
+        .iter()
+        .map(|member| &**member)
+        .chain(division.as_deref());
     Route::new(["test"].into_iter().chain(members))
 }
 
 fn sent_by_route(
     former: &[Box<str>],
-    endpoint: &Endpoint,
+    endpoint: &EndpointConfig,
     scrapes: &[Scrape],
     route: &Arc<Route>,
 ) -> Vec<Series> {
-    let mut log = Log::new();
+    let mut wal = Wal::new();
     for scrape in scrapes {
         let route = route.clone();
-        log.append(Scrape {
+        wal.append(Scrape {
             route,
             ..scrape.clone()
         });
     }
-    let options = QueueOptions {
+    let options = QueueSettings {
         endpoint: Arc::new(endpoint.clone()),
         low_water: Position::default(),
         highest_sent: Position::default(),
         run_start: Position::default(),
         isolation_requests_per_s: 1.0,
     };
-    let (mut queue, mut out) = (ShardQueue::new(options, Now::default()), Vec::new());
-    queue.0.set_former(former);
+    let mut queue = ShardQueue::open(options, Now::default());
+    let mut out = Vec::new();
+    queue.0.set_former_identities(former);
     queue.flush();
-    queue.poll(&mut log, Now::default(), 10, &mut out);
+    queue.poll(&mut wal, Now::default(), 10, &mut out);
     let dropped = queue.stats().samples_dropped;
     assert_eq!(dropped[DropCause::Relabelled as usize], 0);
-    let series = out.iter().flat_map(|one| decode_body(&one.body).series);
-    series.map(|one| one.labels).collect()
+    let series = out
+        .iter()
+        .flat_map(|request| decode_body(&request.body).series);
+    series.map(|series| series.labels).collect()
 }
 
 proptest! {
@@ -111,8 +128,9 @@ proptest! {
             if is_version_2 {
                 endpoint.protobuf_message = ProtobufMessage::Version2;
             }
-            let all = labels.iter().map(|one| Series::from_iter(one.clone()));
-            let is_own = |one: &Series| is_for(&endpoint, one.iter().map(|(a, b)| (&**a, &**b)));
+            let all = labels.iter().map(|series| Series::from_iter(series.clone()));
+            let is_own = |series: &Series| is_series_for(&endpoint, series.iter()
+                .map(|(a, b)| (&**a, &**b)));
             let got = sent(&endpoint, std::slice::from_ref(&scrape), 3);
             prop_assert_eq!(&got, &Vec::from_iter(all.filter(is_own)));
             count += got.len();
@@ -140,10 +158,12 @@ fn a_histogram_stays_together() {
     for url in 0..3 {
         let got = sent(&member(url, 3, (&[], true), 1), &histograms(), 3);
         let instances = |name: &str| {
-            let own = got.iter().filter(|one| one[0].1 == name && one.len() == 2);
-            Vec::from_iter(own.map(|one| &one[1].1))
+            let own = got
+                .iter()
+                .filter(|series| series[0].1 == name && series.len() == 2);
+            Vec::from_iter(own.map(|series| &series[1].1))
         };
-        let buckets = got.iter().filter(|one| one.len() == 3).count();
+        let buckets = got.iter().filter(|series| series.len() == 3).count();
         assert!((1..20).contains(&instances("h_sum").len()));
         assert_eq!(instances("h_sum"), instances("h_count"));
         assert_eq!(buckets, 2 * instances("h_sum").len());
@@ -173,7 +193,8 @@ fn a_url_sends_the_share_of_the_one_that_it_has_replaced() {
 fn a_backlog_is_divided_as_it_was_when_it_was_logged() {
     for url in 0..3 {
         let before = member(url, 3, (&["instance"], false), 2);
-        let sent = |now: &Endpoint| sent_by_route(&[], now, &histograms(), &route_of(&before));
+        let sent =
+            |now: &EndpointConfig| sent_by_route(&[], now, &histograms(), &route_of(&before));
         let share = sent(&before);
         assert!(share.len() < 100);
         assert_eq!(sent(&member(url, 3, (&[], true), 1)), share);
@@ -185,7 +206,7 @@ fn a_backlog_is_divided_as_it_was_when_it_was_logged() {
             };
             let mut now = before.clone();
             now.write_relabel_configs = Rules::new(vec![rule]).unwrap();
-            now = now.with_settings(|own| own.routing = before.routing().clone());
+            now.routing = before.routing.clone();
             assert_eq!(sent(&now).len(), samples, "a rule for {label}");
         }
     }
@@ -207,9 +228,9 @@ fn an_heir_sends_what_the_removed_url_and_itself_lack_and_nothing_else() {
         expected.retain(|series| !all_own.contains(series));
         expected.extend(share(&heir, own));
         expected.sort();
-        let former = cursors.inheritance(&heir.identity);
+        let former = cursors.inherited_entries(&heir.identity);
         let mut got = sent_by_route(&former, &heir, &scrapes, &route);
-        // This queue begins at the log's start, and not at the cursor.
+        // This queue begins at the WAL's start, and not at the cursor.
         let instance = |series: &Series| series[1].1.parse::<u32>().unwrap();
         got.retain(|series| instance(series) >= own.min(gone));
         got.sort();

@@ -3,12 +3,12 @@
 
 use super::bench::{START_MS, name, now_of, queue_options, source, status};
 use super::decode::{TimeSeries, decode_as_sent};
-use super::log::Log;
 use super::model::endpoint;
+use super::wal::Wal;
 use crate::encode::canary;
-use crate::internal::{Cause, EndpointQueue, Fronts};
+use crate::internal::{Cause, EndpointQueue, Watermarks};
 use crate::{Notice, SendResult};
-use ringscrape_model::settings::{CompressionChoice, Endpoint};
+use ringscrape_model::settings::{CompressionChoice, EndpointConfig};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
@@ -35,7 +35,10 @@ struct Store {
 
 impl Store {
     fn keep(&mut self, all: &[TimeSeries]) -> SendResult {
-        for series in all.iter().filter(|series| name(series) != canary::NAME) {
+        for series in all
+            .iter()
+            .filter(|series| name(series) != canary::CANARY_NAME)
+        {
             let key = (series.labels[1].1.clone(), name(series).to_owned());
             let times = series.samples.iter().map(|(_, at_ms)| *at_ms);
             self.series.entry(key).or_default().extend(times);
@@ -45,7 +48,10 @@ impl Store {
     }
 
     fn samples(&self) -> u64 {
-        self.series.values().map(|own| own.len() as u64).sum()
+        self.series
+            .values()
+            .map(|samples| samples.len() as u64)
+            .sum()
     }
 
     /// How far the newest samples of the series are apart.
@@ -64,7 +70,7 @@ fn times(all: &[TimeSeries]) -> impl Iterator<Item = i64> {
 
 /// A process whose targets are scraped one after the other.
 struct Agent {
-    shards: Vec<(Log, EndpointQueue)>,
+    shards: Vec<(Wal, EndpointQueue)>,
     interval_ms: u64,
     now_ms: u64,
     scraped: u64,
@@ -72,16 +78,16 @@ struct Agent {
 }
 
 impl Agent {
-    fn new(endpoint: &Endpoint, shard_count: usize, interval_ms: u64) -> Self {
-        let fronts = Fronts::default();
+    fn new(endpoint: &EndpointConfig, shard_count: usize, interval_ms: u64) -> Self {
+        let watermarks = Watermarks::default();
         let shard = |_| {
-            let log = Log::new();
-            let mut options = queue_options(endpoint.clone(), (log.end(), log.end()), log.end());
+            let wal = Wal::new();
+            let mut options = queue_options(endpoint.clone(), (wal.end(), wal.end()), wal.end());
             options.isolation_requests_per_s = 100.0;
             let sharing = (Arc::default(), shard_count);
             let mut queue = EndpointQueue::new(options, &[], sharing, now_of(START_MS));
-            queue.join(&fronts, START_MS as i64, now_of(START_MS));
-            (log, queue)
+            queue.join_watermarks(&watermarks, START_MS as i64, now_of(START_MS));
+            (wal, queue)
         };
         Self {
             shards: (0..shard_count).map(shard).collect(),
@@ -96,7 +102,7 @@ impl Agent {
     fn run(
         &mut self,
         time_ms: u64,
-        mut answer: impl FnMut(&mut Store, &[TimeSeries], u64) -> SendResult,
+        mut response: impl FnMut(&mut Store, &[TimeSeries], u64) -> SendResult,
     ) {
         let sources = Vec::from_iter((0..TARGETS).map(|key| source(key, SERIES as usize)));
         let shard_count = self.shards.len();
@@ -105,18 +111,19 @@ impl Agent {
             let now = now_of(self.now_ms);
             while START_MS + self.scraped * self.interval_ms / TARGETS < self.now_ms {
                 let key = (self.scraped % TARGETS) as usize;
-                let (log, _) = &mut self.shards[key % shard_count];
-                log.append(sources[key].scrape(now.unix_ms, || 1.5));
+                let (wal, _) = &mut self.shards[key % shard_count];
+                wal.append(sources[key].scrape(now.unix_ms, || 1.5));
                 self.scraped += 1;
             }
-            for (log, queue) in &mut self.shards {
+            for (wal, queue) in &mut self.shards {
                 let mut out = Vec::new();
-                queue.poll(log, now, 4, &mut out);
+                queue.poll(wal, now, 4, &mut out);
                 for request in out.into_iter().map(|outgoing| outgoing.request) {
                     let all = decode_as_sent(&request.body).series;
                     self.store.requests += 1;
-                    self.store.canaries += u64::from(all.iter().any(|it| name(it) == canary::NAME));
-                    let result = answer(&mut self.store, &all, self.now_ms);
+                    self.store.canaries +=
+                        u64::from(all.iter().any(|series| name(series) == canary::CANARY_NAME));
+                    let result = response(&mut self.store, &all, self.now_ms);
                     queue.on_result(request.id, &result, 1_000, now);
                 }
             }
@@ -132,21 +139,30 @@ impl Agent {
         let rounds = (self.scraped / TARGETS) as usize;
         self.run(time_ms, |store, all, _| store.keep(all));
         assert_eq!(self.store.series.len() as u64, TARGETS * SERIES);
-        assert!(self.store.series.values().all(|own| own.len() >= rounds));
+        assert!(
+            self.store
+                .series
+                .values()
+                .all(|samples| samples.len() >= rounds)
+        );
         let stats = Vec::from_iter(self.shards.iter().map(|(_, queue)| queue.stats()));
-        assert!(stats.iter().all(|own| own.samples_failed() == 0));
+        assert!(stats.iter().all(|stats| stats.samples_failed() == 0));
     }
 
     fn dropped(&self, cause: Cause) -> u64 {
         let stats = self.shards[0].1.routing_stats(now_of(self.now_ms));
         let mut causes = stats.dropped.each();
-        causes.find(|(own, _)| *own == cause).unwrap().1
+        causes
+            .find(|(other_cause, _)| *other_cause == cause)
+            .unwrap()
+            .1
     }
 }
 
 /// Cortex with a token bucket, and without an out-of-order window.
 fn limited(samples_per_s: f64) -> impl FnMut(&mut Store, &[TimeSeries], u64) -> SendResult {
-    let (mut tokens, mut filled_ms) = (0.0, 0);
+    let mut tokens = 0.0;
+    let mut filled_ms = 0;
     move |store, all, now_ms| {
         let new = samples_per_s * (now_ms - filled_ms) as f64 / 1e3;
         tokens = f64::min(3_000.0, tokens + new);
@@ -194,7 +210,7 @@ fn the_targets_of_a_tenant_above_its_rate_fall_behind_together() {
 /// A Prometheus that retries makes one request in 5 s.
 #[test]
 fn a_store_that_takes_only_empty_requests_gets_no_more_than_from_prometheus() {
-    let endpoint = Endpoint {
+    let endpoint = EndpointConfig {
         compression: CompressionChoice::Auto,
         send_metadata: true,
         ..endpoint()
@@ -286,7 +302,8 @@ fn merged_samples_that_are_young_enough_do_not_go_with_the_oldest() {
     let young_ms = (agent.now_ms - 12 * MINUTE_MS + 10_000) as i64;
     // Cortex discards all samples under one copy of the labels if the first is too old.
     agent.run(10_000, |store, all, now_ms| {
-        let is_young = |it: &&TimeSeries| it.samples[0].1 >= (now_ms - 12 * MINUTE_MS) as i64;
+        let is_young =
+            |series: &&TimeSeries| series.samples[0].1 >= (now_ms - 12 * MINUTE_MS) as i64;
         let young = Vec::from_iter(all.iter().filter(is_young).cloned());
         store.keep(&young);
         match young.len() < all.len() {

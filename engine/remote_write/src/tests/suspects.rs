@@ -9,8 +9,8 @@ use crate::SendResult;
 /// the samples accepted, and the requests.
 fn scrape_once(bench: &mut Bench, target: &Source, last: u32) -> (u64, usize) {
     let before = bench.queue.stats().samples_sent;
-    let is_invalid = |one: &TimeSeries| {
-        let number = name(one)[1..].parse::<u32>();
+    let is_invalid = |series: &TimeSeries| {
+        let number = name(series)[1..].parse::<u32>();
         number.is_ok_and(|number| number <= last && number % 11 > 0)
     };
     bench.scrape(target);
@@ -31,7 +31,8 @@ fn with_suspects(target: &Source) -> Bench {
 
 #[test]
 fn valid_suspects_are_found_with_the_credit_of_other_requests_and_a_search_in_five_minutes() {
-    let (target, healthy) = (source(1, 220), source(2, 1));
+    let target = source(1, 220);
+    let healthy = source(2, 1);
     let mut bench = with_suspects(&target);
     let mut requests = Vec::new();
     for round in 0..240 {
@@ -49,14 +50,15 @@ fn valid_suspects_are_found_with_the_credit_of_other_requests_and_a_search_in_fi
 }
 
 #[test]
-fn the_samples_of_targets_with_suspects_wait_in_the_log_during_an_outage() {
+fn the_samples_of_targets_with_suspects_wait_in_the_wal_during_an_outage() {
     let mut bench = with_suspects(&source(1, 220));
-    let (large, mut rng) = (source(1, 1_000), Rng(1));
+    let large = source(1, 1_000);
+    let mut rng = Rng(1);
     for _ in 0..250 {
         let value = || f64::from_bits(rng.below(1 << 62));
-        bench.log.append(large.scrape(bench.now_ms as i64, value));
+        bench.wal.append(large.scrape(bench.now_ms as i64, value));
         for request in bench.after_ms(1_000) {
-            bench.answer(&request, &SendResult::Unreached("down".to_owned()));
+            bench.respond(&request, &SendResult::Unreached("down".to_owned()));
         }
     }
     let bytes = bench.queue.batch_bytes();

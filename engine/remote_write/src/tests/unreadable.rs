@@ -1,8 +1,8 @@
-//! Makes a byte range of a log segment unreadable and checks that the records before and after it
+//! Makes a byte range of a WAL segment unreadable and checks that the records before and after it
 //! are sent.
 
-use super::log::{dir, write_out};
 use super::model::{layout, scrape};
+use super::wal::{dir, write_out};
 use crate::read::from_log::EndpointReader;
 use crate::read::source::{LogSource, Next};
 use ringscrape_wal::definition::Route;
@@ -90,8 +90,9 @@ const OTHER_FROM: usize = 15_000;
 /// positions.
 fn logged() -> (MemoryStorage, Vec<Position>) {
     let files = MemoryStorage::new();
-    let mut log = ShardLog::new(LogOptions::default(), 1);
-    let (route, layout) = (Route::new(["e"]), layout(&[]));
+    let mut wal = ShardLog::new(LogOptions::default(), 1);
+    let route = Route::new(["e"]);
+    let layout = layout(&[]);
     let named = |key, name| scrape(key, &[("target", name)], &layout);
     let scrapes = [named(1, "t"), named(2, "other")];
     let mut places = Vec::new();
@@ -101,14 +102,14 @@ fn logged() -> (MemoryStorage, Vec<Position>) {
             timestamp_ms: number as i64,
             ..scrapes[usize::from(number >= OTHER_FROM && number.is_multiple_of(2))].clone()
         };
-        places.push(log.append(Arc::new(scrape), 0));
+        places.push(wal.append(Arc::new(scrape), 0));
     }
-    log.close();
-    write_out(&mut log, &files, 0);
+    wal.close();
+    write_out(&mut wal, &files, 0);
     (files, places)
 }
 
-/// Reads a log with an unreadable range, giving up after the third failure. Returns the positions
+/// Reads a WAL with an unreadable range, giving up after the third failure. Returns the positions
 /// read and the damage reported.
 fn read_without(
     files: MemoryStorage,
@@ -118,7 +119,9 @@ fn read_without(
     let segments = recover(&files, dir(), u64::MAX).unwrap().segments;
     let storage = Arc::new(BadPlace { files, bad });
     let mut reader = EndpointReader::new("e", storage, dir().into());
-    let (mut from, mut read, mut failures) = (first, Vec::new(), 0);
+    let mut from = first;
+    let mut read = Vec::new();
+    let mut failures = 0;
     loop {
         match reader.over_files(&segments).next(from) {
             Next::Record(entry) => {
@@ -167,7 +170,8 @@ fn records_around_an_unreadable_range_are_sent_after_giving_up() {
     let left = sound(&places, &damage);
     assert!(left.len() < places.len() && read == left);
     // The reader reads 256 KiB at a time and skips as much after a failure.
-    let (first, last) = (damage[0].from, damage[damage.len() - 1].to);
+    let first = damage[0].from;
+    let last = damage[damage.len() - 1].to;
     let reach = 512 << 10;
     assert!(u64::from(first) + reach > bad.start && u64::from(last) < bad.end + reach);
 }
@@ -176,7 +180,8 @@ fn records_around_an_unreadable_range_are_sent_after_giving_up() {
 fn an_unreadable_outlined_record_stays_stuck_whatever_is_read_beyond_it() {
     let (files, places) = logged();
     let segments = recover(&files, dir(), u64::MAX).unwrap().segments;
-    let (files, at) = (Arc::new(files), places[10_000]);
+    let files = Arc::new(files);
+    let at = places[10_000];
     let outline = EndpointReader::new("e", files.clone(), dir().into())
         .over_files(&segments)
         .outline(None, at)

@@ -7,13 +7,13 @@ use super::model::{
 };
 use crate::compress::request::{Compression, Compressor, Form, OpenRequest, uncompress};
 use crate::compress::template::Template;
-use crate::compress::v2::rewrite::{as_first_version, as_second_version};
+use crate::compress::v2::rewrite::{to_v1, to_v2};
 use crate::encode::derive::Deriver;
 use crate::encode::metadata::Metadata;
 use crate::encode::{Counts, Options, TargetLabels, encode, positions};
 use proptest::prelude::*;
 use ringscrape_model::labels::Labels;
-use ringscrape_model::settings::Endpoint;
+use ringscrape_model::settings::EndpointConfig;
 use ringscrape_wal::definition::{Block, Family, FamilyKind};
 use ringscrape_wal::scrape::{Scrape, SideTimestamp};
 use std::ops::Range;
@@ -28,9 +28,9 @@ struct Both {
 }
 
 impl Both {
-    fn new(endpoint: &Endpoint, compression: Compression) -> Self {
+    fn new(endpoint: &EndpointConfig, compression: Compression) -> Self {
         Self {
-            deriver: Deriver::new(endpoint),
+            deriver: Deriver::for_endpoint(endpoint),
             metadata: Metadata::default(),
             first: Vec::new(),
             second: OpenRequest::new(Form::v2(compression)),
@@ -104,7 +104,8 @@ proptest! {
                     continue;
                 }
                 for _ in 0..2 {
-                    let (mut at, total) = (0, positions(&plain.scrape));
+                    let mut at = 0;
+let total = positions(&plain.scrape);
                     while at < total {
                         let to = total.min(at.saturating_add(slice));
                         let counts = both.add(&plain.scrape, at..to, options);
@@ -118,9 +119,9 @@ proptest! {
             }
             let (first, second, raw) = both.finish(&mut compressor);
             prop_assert_eq!(text(&second.series), text(&first.series));
-            prop_assert_eq!(text(&decode(&as_first_version(&raw)).series), text(&first.series));
-            let back = as_first_version(&as_second_version(&as_first_version(&raw)));
-            prop_assert_eq!(back, as_first_version(&raw));
+            prop_assert_eq!(text(&decode(&to_v1(&raw)).series), text(&first.series));
+            let back = to_v1(&to_v2(&to_v1(&raw)));
+            prop_assert_eq!(back, to_v1(&raw));
         }
     }
 
@@ -138,7 +139,8 @@ proptest! {
             if let Some(before) = before {
                 both.add(&before.scrape, 0..positions(&before.scrape), Options::default());
             }
-            let (mut at, mut ends) = (0, Vec::new());
+            let mut at = 0;
+let mut ends = Vec::new();
             while at < positions(&plain.scrape) {
                 at = both.add(&plain.scrape, at..positions(&plain.scrape), options).end;
                 ends.push(at);
@@ -247,7 +249,7 @@ fn start_timestamps_go_with_samples_and_histograms() {
     let (first, second, raw) = both.finish(&mut Compressor::new());
     assert_eq!(second.series, first.series);
     assert_eq!(second.starts, [(1, 1_600_000_000_000), (2, -5)]);
-    assert_eq!(decode(&as_first_version(&raw)).series, first.series);
+    assert_eq!(decode(&to_v1(&raw)).series, first.series);
 }
 
 #[test]
@@ -257,10 +259,8 @@ fn a_request_has_no_symbols_of_earlier_ones() {
         let name = |n: usize| map(&[("__name__", &format!("{prefix}_metric_{n}"))]);
         (0..200).map(name).collect()
     };
-    let (one, other) = (
-        block(&job, &series("one"), &[]),
-        block(&job, &series("two"), &[]),
-    );
+    let one = block(&job, &series("one"), &[]);
+    let other = block(&job, &series("two"), &[]);
     let mut both = Both::new(&endpoint(), Compression::Snappy);
     let mut compressor = Compressor::new();
     let mut request = |both: &mut Both, block: &Arc<Block>, number: usize| {

@@ -5,11 +5,11 @@ use super::decode::{TimeSeries, decode_body};
 use super::model::{block, layout, map, scrape, whole};
 use crate::compress::request::Form;
 use crate::{Compression, DropCause, Message, Notice, Request, SendResult};
-use ringscrape_model::settings::{CompressionChoice, Endpoint, ProtobufMessage};
+use ringscrape_model::settings::{CompressionChoice, EndpointConfig, ProtobufMessage};
 use ringscrape_wal::definition::Family;
 
-fn version_2() -> Endpoint {
-    Endpoint {
+fn version_2() -> EndpointConfig {
+    EndpointConfig {
         protobuf_message: ProtobufMessage::Version2,
         compression: CompressionChoice::Auto,
         send_metadata: true,
@@ -37,16 +37,16 @@ fn a_changed_help_reaches_the_series_of_its_family_in_other_blocks() {
         for _ in 0..3 {
             let mut scrape = scrape(1, &[], &layout);
             scrape.timestamp_ms = bench.now_ms as i64;
-            bench.log.append(scrape);
+            bench.wal.append(scrape);
             assert!(bench.poll().is_empty());
             for request in bench.after_ms(60_000) {
                 helps = Vec::from_iter(
                     decode_body(&request.body)
                         .metadata
                         .into_iter()
-                        .map(|it| it.help),
+                        .map(|metadata| metadata.help),
                 );
-                bench.answer(&request, &written(204, "", 2));
+                bench.respond(&request, &written(204, "", 2));
             }
             bench.queue.sweep_derived();
         }
@@ -59,22 +59,22 @@ fn metadata_goes_with_the_series_and_in_no_request_of_its_own() {
     let mut bench = Bench::new(version_2());
     let source = source(0, 10);
     bench.scrape(&source);
-    let request = bench.one();
+    let request = bench.only_request();
     assert_eq!(request.form, Form::v2(Compression::Snappy));
     let metadata = decode_body(&request.body).metadata;
-    let kinds: Vec<u64> = metadata.iter().map(|it| it.kind).collect();
+    let kinds: Vec<u64> = metadata.iter().map(|metadata| metadata.kind).collect();
     assert_eq!(kinds, [2, 0, 0, 0, 0, 0, 0, 0, 0, 0]);
-    bench.answer(&request, &written(204, "", 10));
+    bench.respond(&request, &written(204, "", 10));
     for _ in 0..10 {
         assert!(bench.after_ms(60_000).is_empty());
     }
-    let mut silent = Bench::new(Endpoint {
+    let mut silent = Bench::new(EndpointConfig {
         send_metadata: false,
         ..version_2()
     });
     silent.scrape(&source);
-    let metadata = decode_body(&silent.one().body).metadata;
-    assert!(metadata.len() == 10 && metadata.iter().all(|it| it.kind == 0));
+    let metadata = decode_body(&silent.only_request().body).metadata;
+    assert!(metadata.len() == 10 && metadata.iter().all(|metadata| metadata.kind == 0));
 }
 
 /// If the receiver supports only remote write 1.0, the batches sent as 2.0 are resent as 1.0, at
@@ -93,29 +93,33 @@ fn a_receiver_of_1_0_gets_the_same_batch_as_1_0() {
         }
         let requests = bench.poll();
         assert_eq!(requests.len(), 2);
-        assert!(requests.iter().all(|it| it.form.message == Message::V2));
+        assert!(
+            requests
+                .iter()
+                .all(|request| request.form.message == Message::V2)
+        );
         let sent: Vec<_> = requests.iter().map(series).collect();
         for request in &requests {
-            bench.answer(request, &refusal);
+            bench.respond(request, &refusal);
         }
         bench.scrape(&sources[0]);
         let again = bench.poll();
         assert!(
             again
                 .iter()
-                .all(|it| it.form == Form::v1(Compression::Snappy))
+                .all(|request| request.form == Form::v1(Compression::Snappy))
         );
         assert_eq!(again.iter().map(series).collect::<Vec<_>>(), sent);
         let fell_back = Notice::FellBack {
             answer: text.to_owned(),
         };
         for request in &again {
-            bench.answer(request, &status(204, ""));
+            bench.respond(request, &status(204, ""));
         }
         assert_eq!(bench.queue.take_notices(), [fell_back], "said once");
-        let next = bench.one();
+        let next = bench.only_request();
         assert_eq!(next.form.message, Message::V1);
-        bench.answer(&next, &status(204, ""));
+        bench.respond(&next, &status(204, ""));
         assert_eq!(bench.sent_and_failed(), (30, 0));
         let metadata = bench.after_ms(60_000);
         assert_eq!(metadata.len(), 1);
@@ -130,11 +134,11 @@ fn a_receiver_of_1_0_gets_the_same_batch_as_1_0() {
 fn new_settings_try_2_0_again() {
     let mut bench = Bench::new(version_2());
     bench.send(&source(0, 10), &status(415, ""));
-    let again = bench.one();
-    bench.answer(&again, &status(204, ""));
-    bench.queue.reconfigure(version_2().into(), bench.now());
+    let again = bench.only_request();
+    bench.respond(&again, &status(204, ""));
+    bench.queue.0.reconfigure(version_2().into(), bench.now());
     bench.scrape(&source(0, 10));
-    assert_eq!(bench.one().form.message, Message::V2);
+    assert_eq!(bench.only_request().form.message, Message::V2);
 }
 
 #[test]
@@ -177,7 +181,7 @@ fn what_had_arrived_before_and_is_refused_for_it_counts_as_resent() {
     let mut bench = Bench::new(version_2());
     bench.send(&source(0, 10), &SendResult::TimedOut);
     let again = bench.after_ms(1_000).remove(0);
-    bench.answer(&again, &written(400, "out of order sample", 4));
+    bench.respond(&again, &written(400, "out of order sample", 4));
     let stats = bench.queue.stats();
     assert_eq!((stats.samples_sent, stats.samples_resent), (4, 6));
     assert_eq!(stats.samples_failed(), 0);
@@ -189,7 +193,7 @@ fn halving_finds_what_is_refused() {
     for key in 0..3 {
         bench.scrape(&source(key, 3));
     }
-    let receiver = |series: &[TimeSeries]| match series.iter().any(|one| name(one) == "m1") {
+    let receiver = |series: &[TimeSeries]| match series.iter().any(|series| name(series) == "m1") {
         true => written(400, "m1 is not welcome", 0),
         false => written(204, "", series.len() as u64),
     };

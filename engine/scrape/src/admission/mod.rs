@@ -1,112 +1,115 @@
-//! Keeps a target's series within a limit, by leaving out the lines of those that have no place.
+//! Enforces a target's series limit by removing the lines of series that are not admitted.
 //!
-//! The series that have a place are those of the last successful scrape's record. So a target under
-//! its limit needs no list of its own, and the list reaches the next run and the next owner with
-//! that record. Refused lines are removed before anything is built from them: they reach neither
-//! the caches nor the log, and cannot go stale.
+//! The *admitted* series are those in the record of the last successful scrape. So a target under
+//! its limit needs no separate list, and the record carries the list across a restart and to the
+//! next owner. The lines of *refused* series are removed before anything is built from them: they
+//! reach neither the caches nor the WAL, and cannot go stale.
 
 mod selection;
 
-use crate::matcher::{Derivation, Filter, Layout, Matcher};
-use crate::need::Need;
+use crate::matcher::{Derivation, Layout, LineFilter, Matcher};
+use crate::memory_need::MemoryNeed;
 use crate::outcome::Outcome;
 use ahash::RandomState;
 use ringscrape_base::series::AUTOMATIC_NAMES;
 use ringscrape_model::settings::ScrapeRules;
 use ringscrape_wal::definition::{self as wal, Run, Target};
 use ringscrape_wal::scrape::{OptionalColumns, Scrape};
-use selection::{Keyer, Selection};
+use selection::{KeyBuilder, Selection};
 use std::rc::Rc;
 use std::sync::Arc;
 
 /// While a body is read, it is filtered whenever it has at least this many more new lines.
-const PART_LINES_MIN: usize = if cfg!(test) { 4 } else { 8_192 };
+const FILTER_STEP_LINES_MIN: usize = if cfg!(test) { 4 } else { 8_192 };
 
 /// The samples that one scrape left out.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Refused {
     /// The number of samples.
     pub samples: u32,
-    /// The few metrics with the most of them, in descending order. A histogram or summary is named
-    /// by its first series.
+    /// The few metrics with the most refused samples, in descending order. A histogram or summary
+    /// is named by its first series.
     pub by_metric: Vec<(Box<str>, u32)>,
 }
 
 /// What a target with a limit keeps between scrapes.
 #[derive(Debug, Default)]
-pub struct Admitted {
+pub struct AdmissionState {
     /// `series_limit`, or `u32::MAX`.
-    own_limit: u32,
-    /// What the target's budgets allow it, if it has any.
-    share: Option<u32>,
+    series_limit: u32,
+    /// The number of series that the target's series budgets allow it, if it has any budgets.
+    budget_share: Option<u32>,
     /// The series of the last successful scrape, followed by the automatic ones. A failed scrape
-    /// frees no place, because the target's next body is likely to have the same series.
-    held: Option<Arc<wal::Layout>>,
+    /// does not change them, because the target's next body is likely to have the same series.
+    admitted_layout: Option<Arc<wal::Layout>>,
     /// Whether `held` is from before a restart or from another node.
     is_inherited: bool,
-    /// A record whose series go before `held` in the next successful scrape.
-    claim: Option<Arc<Scrape>>,
+    /// A record whose series are admitted ahead of `admitted_layout` in the next successful scrape.
+    priority_record: Option<Arc<Scrape>>,
     refused: Refused,
 }
 
-impl Admitted {
-    /// The state for `rules`, given that for the previous rules.
-    pub(crate) fn under(rules: &ScrapeRules, before: Option<Box<Self>>) -> Option<Box<Self>> {
+impl AdmissionState {
+    /// Returns the admission state for `rules`. `before` is the state under the previous rules.
+    pub(crate) fn for_rules(rules: &ScrapeRules, before: Option<Box<Self>>) -> Option<Box<Self>> {
         let limits = rules.series_limits();
         let mut admitted = limits.any().then(|| before.unwrap_or_default())?;
-        admitted.own_limit = Some(limits.per_target)
+        admitted.series_limit = Some(limits.per_target)
             .filter(|n| *n > 0)
             .unwrap_or(u32::MAX);
-        admitted.share = admitted.share.filter(|_| limits.has_budget());
+        admitted.budget_share = admitted.budget_share.filter(|_| limits.has_budget());
         Some(admitted)
     }
 
-    /// Gives places to the series of a record from the log or from the previous owner.
+    /// Admits the series of a record from the WAL or from the previous owner.
     pub(crate) fn inherit(&mut self, scrape: &Scrape) {
-        (self.held, self.is_inherited) = (Some(scrape.layout.clone()), true);
+        self.admitted_layout = Some(scrape.layout.clone());
+        self.is_inherited = true;
     }
 
-    /// Gives places to the series of a record from before the target had a limit.
-    pub(crate) fn hold(&mut self, record: Arc<wal::Layout>) {
-        self.held = Some(record);
+    /// Admits the series of a record from before the target had a limit.
+    pub(crate) fn admit_existing(&mut self, record: Arc<wal::Layout>) {
+        self.admitted_layout = Some(record);
     }
 
-    /// Gives places back to the series of a record that was not at hand when `held` was chosen.
-    pub(crate) fn set_claim(&mut self, record: Arc<Scrape>) {
-        self.claim = Some(record);
+    /// Gives priority to the series of a record that was not yet available when the admitted series
+    /// were chosen.
+    pub(crate) fn set_priority_record(&mut self, record: Arc<Scrape>) {
+        self.priority_record = Some(record);
     }
 
-    /// Removes the claim that no successful scrape has met yet.
-    pub fn take_claim(&mut self) -> Option<Arc<Scrape>> {
-        self.claim.take()
+    /// Removes and returns the priority record, if no successful scrape has applied it yet.
+    pub fn take_priority_record(&mut self) -> Option<Arc<Scrape>> {
+        self.priority_record.take()
     }
 
     /// Sets how many series the target's budgets allow it.
-    pub fn set_share(&mut self, series: u32) {
-        self.share = Some(series);
+    pub fn set_budget_share(&mut self, series: u32) {
+        self.budget_share = Some(series);
     }
 
     /// The most series that a scrape admits.
     pub fn limit(&self) -> u32 {
-        self.own_limit.min(self.share.unwrap_or(u32::MAX))
+        self.series_limit.min(self.budget_share.unwrap_or(u32::MAX))
     }
 
-    /// The number of series that have a place.
+    /// The number of admitted series.
     pub fn series(&self) -> u32 {
-        self.held.as_deref().map_or(0, exposed_series)
+        self.admitted_layout.as_deref().map_or(0, exposed_series)
     }
 
-    /// The series that have a place, if any are left out or half of the places are taken. A target
-    /// with more room than that is likely to get its places again without a list.
-    pub fn scarce_places(&self) -> Option<&Arc<wal::Layout>> {
-        let is_scarce = is_scarce(self.limit(), self.series(), self.refused.samples);
-        self.held.as_ref().filter(|_| is_scarce)
+    /// The admitted series, if any series were refused or half of the limit is used. A target that
+    /// is further below its limit is likely to have all its series admitted again without this
+    /// list.
+    pub fn series_to_preserve(&self) -> Option<&Arc<wal::Layout>> {
+        let is_scarce = is_near_limit(self.limit(), self.series(), self.refused.samples);
+        self.admitted_layout.as_ref().filter(|_| is_scarce)
     }
 
     /// The number of series that the target would have without its budgets.
-    pub fn wanted(&self) -> u32 {
+    pub fn wanted_series(&self) -> u32 {
         let exposed = self.series().saturating_add(self.refused.samples);
-        exposed.min(self.own_limit)
+        exposed.min(self.series_limit)
     }
 
     /// What the last successful scrape left out.
@@ -114,15 +117,16 @@ impl Admitted {
         &self.refused
     }
 
-    /// The series that have a place.
+    /// The admitted series.
     pub(crate) fn runs(&self) -> &[Run] {
-        exposed_runs(self.held.as_deref())
+        exposed_runs(self.admitted_layout.as_deref())
     }
 
-    /// Notes a scrape's series, and completes its automatic ones.
-    pub(crate) fn conclude(&mut self, outcome: &mut Outcome, refused: Option<Refused>) {
+    /// Remembers which series a scrape admitted, and fills in the automatic series about the limit.
+    pub(crate) fn record_outcome(&mut self, outcome: &mut Outcome, refused: Option<Refused>) {
         let refused = refused.unwrap_or_default();
-        let (stats, values) = (&mut outcome.stats, &mut outcome.values);
+        let stats = &mut outcome.stats;
+        let values = &mut outcome.values;
         stats.samples_scraped += refused.samples;
         stats.samples_post_relabel += refused.samples;
         // The automatic series begin with `up` and `scrape_duration_seconds`.
@@ -131,8 +135,9 @@ impl Admitted {
         values[first + 3] = stats.samples_post_relabel.into();
         let mut dropped = 0;
         if outcome.error.is_none() {
-            (self.held, self.is_inherited) = (Some(outcome.layout.clone()), false);
-            self.claim = None;
+            self.admitted_layout = Some(outcome.layout.clone());
+            self.is_inherited = false;
+            self.priority_record = None;
             dropped = refused.samples;
             self.refused = refused;
         }
@@ -140,8 +145,9 @@ impl Admitted {
         debug_assert_eq!(values.len(), outcome.layout.len as usize);
     }
 
-    /// Adds the series that have a place to the record of a failed scrape, as values that are not
-    /// sent, so that a restart still finds them. Does nothing if the target had room for all.
+    /// Adds the admitted series to the record of a failed scrape, as values that are not sent, so
+    /// that a restart still finds them. Does nothing unless series were refused or the admitted
+    /// series are inherited.
     pub fn add_to_failure(&mut self, outcome: &mut Outcome) {
         let is_needed = outcome.error.is_some() && (self.is_inherited || self.refused.samples > 0);
         let series = self.series();
@@ -152,10 +158,14 @@ impl Admitted {
             let last = held.runs.last();
             last.is_some_and(|run| Arc::ptr_eq(&run.block, &automatic.block))
         };
-        let layout = self.held.clone().filter(is_current).unwrap_or_else(|| {
-            wal::Layout::new(self.runs().iter().chain([automatic]).cloned().collect())
-        });
-        self.held = Some(layout.clone());
+        let layout = self
+            .admitted_layout
+            .clone()
+            .filter(is_current)
+            .unwrap_or_else(|| {
+                wal::Layout::new(self.runs().iter().chain([automatic]).cloned().collect())
+            });
+        self.admitted_layout = Some(layout.clone());
         outcome.layout = layout;
         let unsent = std::iter::repeat_n(0.0, series as usize);
         outcome.values.splice(0..0, unsent);
@@ -165,20 +175,24 @@ impl Admitted {
         }));
     }
 
-    /// The lines of `layout` before `to` whose series have no place, in ascending order.
-    pub(crate) fn lines_without_place(
+    /// The lines of `layout` before `to` whose series are not admitted, in ascending order.
+    pub(crate) fn unadmitted_lines(
         &self,
         layout: &Layout,
         to: u32,
         target: &Arc<Target>,
         hasher: &RandomState,
     ) -> Vec<u32> {
-        let mut keyer = Keyer::new(target.clone(), hasher.clone());
-        let held = keyer.set_of(self.runs(), |keys| keys.series);
+        let mut keyer = KeyBuilder::new(target.clone(), hasher.clone());
+        let held = keyer.key_set(self.runs(), |keys| keys.series);
         let mut is_held = |(block, index): (&Arc<wal::Block>, u32)| {
             held.contains(&keyer.keys(block, index).series)
         };
-        let lacks_place = |raw: &u32| layout.kept(*raw).is_some_and(|series| !is_held(series));
+        let lacks_place = |line_index: &u32| {
+            layout
+                .kept(*line_index)
+                .is_some_and(|series| !is_held(series))
+        };
         (0..to).filter(lacks_place).collect()
     }
 }
@@ -193,22 +207,25 @@ fn exposed_runs(layout: Option<&wal::Layout>) -> &[Run] {
     runs.map_or(&[], |(_, exposed)| exposed)
 }
 
-fn is_scarce(limit: u32, series: u32, refused: u32) -> bool {
+fn is_near_limit(limit: u32, series: u32, refused: u32) -> bool {
     refused > 0 || series >= limit / 2
 }
 
-/// What [`Admitted::scarce_places`] returned when a record was logged. A cluster that stops as a
-/// whole ends all series, so for a target's end these are the series that it marks stale.
-pub fn scarce_places_in(record: &Scrape) -> Option<Arc<wal::Layout>> {
+/// What [`AdmissionState::series_to_preserve`] returned when a record was logged. For a target's
+/// final record, these are the series that it marks stale, because a cluster that stops as a whole
+/// ends all series.
+pub fn series_to_preserve_in(record: &Scrape) -> Option<Arc<wal::Layout>> {
     let layout = match record.values[..] {
         [] => wal::Layout::new(record.stale.clone()),
-        [.., limit, series, refused] if is_scarce(limit as u32, series as u32, refused as u32) => {
+        [.., limit, series, refused]
+            if is_near_limit(limit as u32, series as u32, refused as u32) =>
+        {
             record.layout.clone()
         }
         _ => return None,
     };
     let automatic = layout.runs.last()?;
-    let mut keyer = Keyer::new(record.target.clone(), RandomState::new());
+    let mut keyer = KeyBuilder::new(record.target.clone(), RandomState::new());
     keyer.keys(&automatic.block, automatic.to.checked_sub(1)?);
     let has_limit = AUTOMATIC_NAMES.last() == Some(&&*keyer.name());
     (has_limit && exposed_series(&layout) > 0).then_some(layout)
@@ -218,30 +235,33 @@ pub fn scarce_places_in(record: &Scrape) -> Option<Arc<wal::Layout>> {
 #[derive(Debug)]
 pub(crate) struct Admission {
     limit: u32,
-    claimed: Option<Arc<wal::Layout>>,
-    held: Option<Arc<wal::Layout>>,
+    priority_layout: Option<Arc<wal::Layout>>,
+    admitted_layout: Option<Arc<wal::Layout>>,
     derivation: Rc<Derivation>,
     target: Arc<Target>,
     /// Set once the body may have too many series.
-    filtering: Option<Box<(Filter, Selection)>>,
+    filtering: Option<Box<(LineFilter, Selection)>>,
     /// The number of lines that remained when refused ones were last removed.
-    remaining: usize,
+    remaining_lines: usize,
 }
 
 impl Admission {
     pub(crate) fn new(
-        admitted: &Admitted,
+        admitted: &AdmissionState,
         derivation: Rc<Derivation>,
         target: Arc<Target>,
     ) -> Box<Self> {
         Box::new(Self {
             limit: admitted.limit(),
-            claimed: admitted.claim.as_ref().map(|claim| claim.layout.clone()),
-            held: admitted.held.clone(),
+            priority_layout: admitted
+                .priority_record
+                .as_ref()
+                .map(|claim| claim.layout.clone()),
+            admitted_layout: admitted.admitted_layout.clone(),
             derivation,
             target,
             filtering: None,
-            remaining: 0,
+            remaining_lines: 0,
         })
     }
 
@@ -251,17 +271,20 @@ impl Admission {
 
     /// Whether the lines read so far may be more series than the limit allows. Cheap to compute.
     fn may_exceed(&self, matcher: &Matcher) -> bool {
-        let (lines, fresh) = (matcher.scratch.values.len(), matcher.scratch.fresh.len());
-        let expect = matcher.expect.as_ref();
+        let lines = matcher.scratch.values.len();
+        let new_lines = matcher.scratch.new_lines.len();
+        let expect = matcher.expected.as_ref();
         let alike = expect.filter(|old| old.derivation.id == self.derivation.id);
-        let most = alike.map_or(lines, |old| lines.min(old.kept as usize + fresh as usize));
+        let most = alike.map_or(lines, |old| {
+            lines.min(old.kept as usize + new_lines as usize)
+        });
         self.is_filtering() || most > self.limit as usize
     }
 
     /// Removes refused lines from a body that is still being read, if many new ones have gathered.
     pub(crate) fn filter_if_due(&mut self, matcher: &mut Matcher) {
-        let fresh = &matcher.scratch.fresh;
-        let is_due = fresh.len() as usize >= PART_LINES_MIN || fresh.is_seal_due();
+        let new_lines = &matcher.scratch.new_lines;
+        let is_due = new_lines.len() as usize >= FILTER_STEP_LINES_MIN || new_lines.is_seal_due();
         if is_due && self.may_exceed(matcher) {
             self.filter(matcher, false);
         }
@@ -269,21 +292,22 @@ impl Admission {
 
     fn filter(&mut self, matcher: &mut Matcher, is_last: bool) {
         let (filter, selection) = &mut **self.filtering.get_or_insert_with(|| {
-            let [claimed, held] = [&self.claimed, &self.held].map(|it| exposed_runs(it.as_deref()));
-            let keyer = Keyer::new(self.target.clone(), RandomState::new());
+            let [claimed, held] = [&self.priority_layout, &self.admitted_layout]
+                .map(|layout| exposed_runs(layout.as_deref()));
+            let keyer = KeyBuilder::new(self.target.clone(), RandomState::new());
             let selection = Selection::new(keyer, claimed, held);
-            Box::new((Filter::default(), selection))
+            Box::new((LineFilter::default(), selection))
         });
-        filter.take(matcher, &self.derivation, &mut |block, index| {
+        filter.take_lines(matcher, &self.derivation, &mut |block, index| {
             selection.add(block, index)
         });
         // Removing lines copies the remaining ones, so it gets rarer as they grow.
-        if is_last || filter.len() >= self.remaining + self.remaining / 2 {
-            selection.cut(self.limit);
+        if is_last || filter.len() >= self.remaining_lines + self.remaining_lines / 2 {
+            selection.enforce_limit(self.limit);
             filter.retain(matcher, &self.derivation, is_last, |group| {
-                selection.keeps(group)
+                selection.is_admitted(group)
             });
-            self.remaining = filter.len();
+            self.remaining_lines = filter.len();
         }
     }
 
@@ -292,9 +316,9 @@ impl Admission {
     pub(crate) fn finish(
         mut self,
         matcher: &mut Matcher,
-        admitted: Option<&Admitted>,
+        admitted: Option<&AdmissionState>,
     ) -> Option<(Refused, u32)> {
-        self.limit = admitted.map_or(u32::MAX, Admitted::limit);
+        self.limit = admitted.map_or(u32::MAX, AdmissionState::limit);
         if self.may_exceed(matcher) {
             self.filter(matcher, true);
         }
@@ -303,17 +327,19 @@ impl Admission {
         Some(selection.finish())
     }
 
-    /// How many lines of the body the matcher no longer has.
+    /// How many lines of the body the filter has taken out of the matcher.
     pub(crate) fn lines_taken(&self, matcher: &Matcher) -> u64 {
         let filtering = self.filtering.as_ref();
         filtering.map_or(0, |both| both.0.lines_taken(matcher))
     }
 
     /// The memory needed besides that of the matcher.
-    pub(crate) fn need(&self, matcher: &Matcher, line_bytes: usize) -> Need {
-        self.filtering.as_ref().map_or(Need::default(), |both| {
-            let values = size_of_val(&*matcher.scratch.values);
-            both.0.need(line_bytes) + Need::buffer(both.1.memory_bytes() + values)
-        })
+    pub(crate) fn memory_need(&self, matcher: &Matcher, line_bytes: usize) -> MemoryNeed {
+        self.filtering
+            .as_ref()
+            .map_or(MemoryNeed::default(), |both| {
+                let values = size_of_val(&*matcher.scratch.values);
+                both.0.memory_need(line_bytes) + MemoryNeed::buffer(both.1.memory_bytes() + values)
+            })
     }
 }

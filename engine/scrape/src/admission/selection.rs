@@ -1,4 +1,4 @@
-//! Chooses which series of one body get a place under a limit.
+//! Chooses which series of one body are admitted under a series limit.
 //!
 //! Series are admitted in groups: the series of one histogram or summary, or a single other series.
 //! Groups come in the order of their [`Rank`]. Within a rank, the metrics take turns, so that the
@@ -12,28 +12,28 @@ use ringscrape_wal::definition::{Block, Run, Target};
 use std::cmp::Reverse;
 use std::sync::Arc;
 
-/// The ends of the names in a histogram or summary. The log has no TYPE for a series, so groups are
-/// found by names alone.
+/// The name suffixes of the series of a histogram or summary. The WAL stores no TYPE for a series,
+/// so groups are found by name alone.
 const SUFFIXES: [&str; 6] = ["_bucket", "_count", "_sum", "_created", "_gcount", "_gsum"];
 /// The labels that differ within a histogram or summary. VictoriaMetrics' library uses the last.
 const BOUND_LABELS: [&[u8]; 3] = [b"le", b"quantile", b"vmrange"];
 /// Refused samples are counted by name for this many metrics of a body.
-const NAMES_MAX: usize = 10_000;
+const COUNTED_METRICS_MAX: usize = 10_000;
 const NAME_BYTES_MAX: usize = 200;
 /// This many metrics are named in [`Refused::by_metric`].
-const NAMED_MAX: usize = 5;
+const REPORTED_METRICS_MAX: usize = 5;
 
 /// The hashes by which a series is compared with others.
 #[derive(Debug, Clone, Copy)]
-pub(super) struct Keys {
+pub(super) struct SeriesHashes {
     pub(super) series: u64,
     group: u64,
     metric: u64,
 }
 
-/// Computes the [`Keys`] of one target's series.
+/// Computes the [`SeriesHashes`] of one target's series.
 #[derive(Debug)]
-pub(super) struct Keyer {
+pub(super) struct KeyBuilder {
     target: Arc<Target>,
     hasher: RandomState,
     /// The encoded labels of the last series, and those of its group.
@@ -41,7 +41,7 @@ pub(super) struct Keyer {
     group: Vec<u8>,
 }
 
-impl Keyer {
+impl KeyBuilder {
     pub(super) fn new(target: Arc<Target>, hasher: RandomState) -> Self {
         Self {
             target,
@@ -51,7 +51,7 @@ impl Keyer {
         }
     }
 
-    pub(super) fn keys(&mut self, block: &Block, index: u32) -> Keys {
+    pub(super) fn keys(&mut self, block: &Block, index: u32) -> SeriesHashes {
         self.series.clear();
         self.group.clear();
         write_identity(block, index, Some(&self.target), &mut self.series);
@@ -65,22 +65,22 @@ impl Keyer {
                     .hasher
                     .hash_one(stems.find_map(|stem| stem).unwrap_or(value));
             } else if !BOUND_LABELS.contains(&name) {
-                // UTF-8 never has the byte 0xff.
+                // The byte 0xff is a safe separator, because it never occurs in UTF-8.
                 for text in [name, value] {
                     self.group.extend_from_slice(text);
                     self.group.push(0xff);
                 }
             }
         }
-        Keys {
+        SeriesHashes {
             series: self.hasher.hash_one(&self.series[..]),
             group: self.hasher.hash_one((metric, &self.group[..])),
             metric,
         }
     }
 
-    /// One of the keys of each series in `runs`.
-    pub(super) fn set_of(&mut self, runs: &[Run], key: fn(Keys) -> u64) -> AHashSet<u64> {
+    /// Collects, for each series in `runs`, the hash that `key` selects.
+    pub(super) fn key_set(&mut self, runs: &[Run], key: fn(SeriesHashes) -> u64) -> AHashSet<u64> {
         let mut set = AHashSet::new();
         for run in runs {
             set.extend((run.from..run.to).map(|index| key(self.keys(&run.block, index))));
@@ -96,7 +96,7 @@ impl Keyer {
     }
 }
 
-/// A group's right to a place, the strongest first.
+/// A group's priority for admission, from highest to lowest.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 enum Rank {
     Claimed,
@@ -106,10 +106,10 @@ enum Rank {
 
 /// A group that has not been refused.
 #[derive(Debug, Clone, Copy)]
-struct Group {
+struct SeriesGroup {
     metric: u64,
     rank: Rank,
-    /// The number of samples before its first one.
+    /// The number of samples in the body before the group's first sample.
     order: u32,
     series: u32,
     samples: u32,
@@ -118,14 +118,14 @@ struct Group {
 /// The groups of a body, as far as it has been read.
 #[derive(Debug)]
 pub(super) struct Selection {
-    keyer: Keyer,
-    claimed: AHashSet<u64>,
-    known: AHashSet<u64>,
-    groups: AHashMap<u64, Group>,
+    key_builder: KeyBuilder,
+    priority_series: AHashSet<u64>,
+    admitted_series: AHashSet<u64>,
+    groups: AHashMap<u64, SeriesGroup>,
     /// The group of each series of `groups`.
     series: AHashMap<u64, u64>,
     /// A refused group stays refused, because its series need not be adjacent in the body.
-    refused: AHashSet<u64>,
+    refused_groups: AHashSet<u64>,
     /// For each metric, the name of its first series and its refused samples.
     metrics: AHashMap<u64, (Box<str>, u32)>,
     samples: u32,
@@ -133,15 +133,20 @@ pub(super) struct Selection {
 }
 
 impl Selection {
-    /// `known` lists the series that have a place, and `claimed` those that go before them.
-    pub(super) fn new(mut keyer: Keyer, claimed: &[Run], known: &[Run]) -> Self {
+    /// `known` lists the series that are already admitted, and `claimed` the series that have
+    /// priority over them.
+    pub(super) fn new(
+        mut keyer: KeyBuilder,
+        priority_series: &[Run],
+        admitted_series: &[Run],
+    ) -> Self {
         Self {
-            claimed: keyer.set_of(claimed, |keys| keys.group),
-            known: keyer.set_of(known, |keys| keys.group),
-            keyer,
+            priority_series: keyer.key_set(priority_series, |keys| keys.group),
+            admitted_series: keyer.key_set(admitted_series, |keys| keys.group),
+            key_builder: keyer,
             groups: AHashMap::new(),
             series: AHashMap::new(),
-            refused: AHashSet::new(),
+            refused_groups: AHashSet::new(),
             metrics: AHashMap::new(),
             samples: 0,
             refused_samples: 0,
@@ -150,44 +155,48 @@ impl Selection {
 
     /// Adds a sample of series `index` of `block`, and returns its group.
     pub(super) fn add(&mut self, block: &Block, index: u32) -> u64 {
-        let keys = self.keyer.keys(block, index);
-        if self.metrics.len() < NAMES_MAX {
+        let keys = self.key_builder.keys(block, index);
+        if self.metrics.len() < COUNTED_METRICS_MAX {
             let named = self.metrics.entry(keys.metric);
-            named.or_insert_with(|| (self.keyer.name(), 0));
+            named.or_insert_with(|| (self.key_builder.name(), 0));
         }
         self.samples += 1;
-        if self.refused.contains(&keys.group) {
+        if self.refused_groups.contains(&keys.group) {
             self.count_refused(keys.metric, 1);
             return keys.group;
         }
-        let group = self.groups.entry(keys.group).or_insert_with(|| Group {
-            metric: keys.metric,
-            rank: match keys.group {
-                key if self.claimed.contains(&key) => Rank::Claimed,
-                key if self.known.contains(&key) => Rank::Known,
-                _ => Rank::New,
-            },
-            order: self.samples - 1,
-            series: 0,
-            samples: 0,
-        });
+        let group = self
+            .groups
+            .entry(keys.group)
+            .or_insert_with(|| SeriesGroup {
+                metric: keys.metric,
+                rank: match keys.group {
+                    key if self.priority_series.contains(&key) => Rank::Claimed,
+                    key if self.admitted_series.contains(&key) => Rank::Known,
+                    _ => Rank::New,
+                },
+                order: self.samples - 1,
+                series: 0,
+                samples: 0,
+            });
         group.samples += 1;
         group.series += u32::from(self.series.insert(keys.series, keys.group).is_none());
         keys.group
     }
 
     /// Refuses groups until at most `limit` series are left.
-    pub(super) fn cut(&mut self, limit: u32) {
+    pub(super) fn enforce_limit(&mut self, limit: u32) {
         if self.series.len() <= limit as usize {
             return;
         }
         let mut turns: Vec<_> = self
             .groups
             .iter()
-            .map(|(key, one)| (0, *one, *key))
+            .map(|(key, group)| (0, *group, *key))
             .collect();
         turns.sort_unstable_by_key(|(_, group, _)| group.order);
-        // A group's turn is the number of series that its metric has with it.
+        // Metrics take turns: a group sorts by the number of series that its metric has up to and
+        // including this group.
         let mut sizes = AHashMap::<(Rank, u64), u32>::new();
         for (turn, group, _) in &mut turns {
             let size = sizes.entry((group.rank, group.metric)).or_default();
@@ -195,13 +204,13 @@ impl Selection {
             *turn = *size;
         }
         turns.sort_by_key(|(turn, group, _)| (group.rank, *turn));
-        let mut room = limit;
+        let mut capacity = limit;
         for (_, group, key) in turns {
-            if group.series <= room {
-                room -= group.series;
+            if group.series <= capacity {
+                capacity -= group.series;
             } else {
                 self.groups.remove(&key);
-                self.refused.insert(key);
+                self.refused_groups.insert(key);
                 self.count_refused(group.metric, group.samples);
             }
         }
@@ -215,14 +224,16 @@ impl Selection {
         }
     }
 
-    pub(super) fn keeps(&self, group: u64) -> bool {
+    pub(super) fn is_admitted(&self, group: u64) -> bool {
         self.groups.contains_key(&group)
     }
 
     pub(super) fn memory_bytes(&self) -> usize {
-        (self.claimed.capacity() + self.known.capacity() + self.refused.capacity())
+        (self.priority_series.capacity()
+            + self.admitted_series.capacity()
+            + self.refused_groups.capacity())
             * (size_of::<u64>() + 1)
-            + self.groups.capacity() * (size_of::<(u64, Group)>() + 1)
+            + self.groups.capacity() * (size_of::<(u64, SeriesGroup)>() + 1)
             + self.series.capacity() * (size_of::<(u64, u64)>() + 1)
     }
 
@@ -231,7 +242,7 @@ impl Selection {
         let named = self.metrics.into_values();
         let mut by_metric: Vec<_> = named.filter(|(_, samples)| *samples > 0).collect();
         by_metric.sort_unstable_by(|a, b| (Reverse(a.1), &a.0).cmp(&(Reverse(b.1), &b.0)));
-        by_metric.truncate(NAMED_MAX);
+        by_metric.truncate(REPORTED_METRICS_MAX);
         by_metric.shrink_to_fit();
         let samples = self.refused_samples;
         (Refused { samples, by_metric }, self.samples)

@@ -18,7 +18,10 @@ impl BodyReader {
     /// Removes the lines that the limit on series refuses from what has been read.
     pub(super) fn admit(&mut self, tables: &mut Tables, state: &TargetState) -> Option<Refused> {
         // The limit and the known series may have changed while the body was read.
-        let begun = self.admission.take().filter(|one| one.is_filtering());
+        let begun = self
+            .admission
+            .take()
+            .filter(|admission| admission.is_filtering());
         let admission = begun.or_else(|| begin(tables, state))?;
         let (refused, samples) = admission.finish(&mut self.matcher, state.admitted())?;
         self.is_filtered = true;

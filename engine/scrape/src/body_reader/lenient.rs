@@ -5,7 +5,7 @@
 
 use super::BodyReader;
 use crate::matcher::BodyError;
-use crate::need::Need;
+use crate::memory_need::MemoryNeed;
 use crate::target_state::TargetState;
 use ringscrape_exposition::Dialect;
 use ringscrape_exposition::lenient::{self, Line};
@@ -14,7 +14,7 @@ use ringscrape_exposition::lenient::{self, Line};
 const PORTION_BYTES: usize = 64 << 10;
 /// If the comments before a sample are longer, they are left out.
 const COMMENT_BYTES_MAX: usize = 1 << 20;
-/// How much of a malformed line is kept for the log.
+/// How much of a malformed line is kept for the log message.
 const SHOWN_BYTES_MAX: usize = 120;
 
 /// The lines of a body that were skipped.
@@ -22,21 +22,21 @@ const SHOWN_BYTES_MAX: usize = 120;
 pub struct Malformed {
     /// How many there are.
     pub count: u64,
-    /// The start of the first.
+    /// The start of the first skipped line.
     pub first: String,
 }
 
 #[derive(Debug, Default)]
-pub(super) struct Lenient {
+pub(super) struct LenientReader {
     is_repairing: bool,
     /// Valid lines that have not been consumed yet.
     text: Vec<u8>,
     /// The end of the last sample line in `text`.
-    ready: usize,
+    ready_bytes: usize,
     malformed: Malformed,
 }
 
-impl Lenient {
+impl LenientReader {
     /// Returns the dialect in which a body is read, and a reader if that is lenient.
     pub(super) fn begin(state: &TargetState, dialect: Dialect) -> (Dialect, Option<Box<Self>>) {
         match state.rules.options().series.lenient_parsing && dialect != Dialect::Protobuf {
@@ -45,15 +45,15 @@ impl Lenient {
         }
     }
 
-    pub(super) fn need(&self) -> Need {
-        Need::buffer(self.text.capacity())
+    pub(super) fn memory_need(&self) -> MemoryNeed {
+        MemoryNeed::buffer(self.text.capacity())
     }
 
     fn push(&mut self, line: &[u8]) {
         match lenient::repair(line, &mut self.text) {
-            Line::Sample => self.ready = self.text.len(),
-            Line::Comment if self.text.len() - self.ready > COMMENT_BYTES_MAX => {
-                self.text.truncate(self.ready);
+            Line::Sample => self.ready_bytes = self.text.len(),
+            Line::Comment if self.text.len() - self.ready_bytes > COMMENT_BYTES_MAX => {
+                self.text.truncate(self.ready_bytes);
             }
             Line::Comment => {}
             Line::Malformed => {
@@ -78,7 +78,7 @@ impl BodyReader {
     /// Like `feed_text`, but only a line that is too long is an error.
     pub(super) fn feed_leniently(
         &mut self,
-        lenient: &mut Lenient,
+        lenient: &mut LenientReader,
         window: &[u8],
         last: bool,
     ) -> Result<usize, BodyError> {
@@ -87,12 +87,16 @@ impl BodyReader {
         if !lenient.is_repairing && self.converter.is_none() {
             match self.matcher.feed_valid(window, last) {
                 (taken, Ok(())) => return Ok(taken),
-                (taken, Err(_)) => (at, lenient.is_repairing) = (taken, true),
+                (taken, Err(_)) => {
+                    at = taken;
+                    lenient.is_repairing = true;
+                }
             }
         }
         loop {
-            let (mut is_done, portion_end) = (false, lenient.ready + PORTION_BYTES);
-            while !is_done && lenient.ready < portion_end {
+            let mut is_done = false;
+            let portion_end = lenient.ready_bytes + PORTION_BYTES;
+            while !is_done && lenient.ready_bytes < portion_end {
                 let rest = &window[at..];
                 let end = memchr::memchr(b'\n', rest);
                 is_done = end.is_none();
@@ -105,10 +109,10 @@ impl BodyReader {
                 self.feed_text(&lenient.text, true)?;
                 return Ok(window.len());
             }
-            if lenient.ready > 0 {
-                let taken = self.feed_text(&lenient.text[..lenient.ready], false)?;
+            if lenient.ready_bytes > 0 {
+                let taken = self.feed_text(&lenient.text[..lenient.ready_bytes], false)?;
                 lenient.text.drain(..taken);
-                lenient.ready -= taken;
+                lenient.ready_bytes -= taken;
             }
             if is_done {
                 return Ok(at);
@@ -116,10 +120,10 @@ impl BodyReader {
         }
     }
 
-    /// Reads the timestamps of a lenient body as vmagent does: 0 is none, and small ones are
-    /// seconds.
+    /// Interprets the timestamps of a lenient body as vmagent does: 0 means no timestamp, and small
+    /// values are in seconds.
     pub(super) fn correct_timestamps(&mut self) {
-        let stamps = &mut self.matcher.scratch.stamps;
+        let stamps = &mut self.matcher.scratch.timestamps;
         stamps.retain(|(_, exposed)| *exposed != 0);
         for (_, exposed) in stamps {
             *exposed = lenient::timestamp_ms(*exposed as f64);

@@ -11,8 +11,8 @@ use ringscrape_wal::definition::{Family, Id, next_id};
 use std::cell::RefCell;
 use std::rc::Rc;
 
-/// What `BlockCache::source` returns. If rules read the target's labels, a keyed hash of that and
-/// of their result.
+/// Identifies a relabelled block in a store. It is the block's `BlockCache::source_hash`, or, if
+/// rules read the target's labels, a keyed hash of that and of the relabelling result.
 pub(super) type Key = u64;
 
 /// The relabelled blocks of targets that differ at most in label values that rules read.
@@ -42,16 +42,16 @@ impl BlockStore {
         self.pairs.borrow_mut().shrink_to_fit();
     }
 
-    pub(super) fn each(&self, mut visit: impl FnMut(&BlockPair)) {
+    pub(super) fn for_each(&self, mut visit: impl FnMut(&BlockPair)) {
         self.pairs.borrow().values().for_each(|pair| visit(pair));
     }
 }
 
-/// The part of a store that holds for one `Derivation`.
+/// One `Derivation`'s view of a shared `BlockStore`.
 #[derive(Debug)]
 pub(super) struct BlockCache {
     store: Rc<BlockStore>,
-    /// By `source`. `None` if no rule reads a label of the target.
+    /// Maps a `source_hash` to its key in the store. `None` if no rule reads a label of the target.
     keys: Option<RefCell<AHashMap<u64, Key>>>,
 }
 
@@ -67,8 +67,9 @@ impl BlockCache {
         self.store.id
     }
 
-    /// Identifies a text block with the families that it inherits, in which targets may differ.
-    pub(super) fn source(&self, text: Id, inherited: &[Family]) -> u64 {
+    /// A hash of a text block's ID and of the metric families that it inherits, which may differ
+    /// between targets.
+    pub(super) fn source_hash(&self, text: Id, inherited: &[Family]) -> u64 {
         match inherited {
             [] => text.get(),
             all => self.store.pairs.borrow().hasher().hash_one((text, all)),
@@ -85,11 +86,14 @@ impl BlockCache {
 
     /// Notes that `derived` is the result for `text`, so that `get` finds an equal one. Call it
     /// before the series are regrouped.
-    pub(super) fn identify(&self, text: u64, derived: &DerivedBlock) -> Key {
+    pub(super) fn share_block(&self, text: u64, derived: &DerivedBlock) -> Key {
         let Some(keys) = &self.keys else {
             return text;
         };
-        debug_assert!(derived.places.is_empty(), "BUG: the series are regrouped");
+        debug_assert!(
+            derived.locations.is_empty(),
+            "BUG: the series are regrouped"
+        );
         let labels = derived.blocks[0].labels.get();
         let result = (text, labels, &derived.kept_before, &derived.rejects);
         let key = self.store.pairs.borrow().hasher().hash_one(result);
@@ -111,7 +115,7 @@ impl BlockCache {
                 derived: Rc::new(derived),
             })
         });
-        block.settle(&pair.derived);
+        block.rebind_sealed(&pair.derived);
         pair.clone()
     }
 
@@ -127,10 +131,11 @@ impl BlockCache {
     /// Forgets the blocks that the store has dropped.
     pub(super) fn sweep(&self) {
         if let Some(keys) = &self.keys {
-            let (mut keys, pairs) = (keys.borrow_mut(), self.store.pairs.borrow());
+            let mut keys = keys.borrow_mut();
+            let pairs = self.store.pairs.borrow();
             keys.retain(|_, key| pairs.contains_key(key));
-            let room = 2 * keys.len();
-            keys.shrink_to(room);
+            let capacity = 2 * keys.len();
+            keys.shrink_to(capacity);
         }
     }
 }

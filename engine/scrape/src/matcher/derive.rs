@@ -1,18 +1,18 @@
 //! Turns a block of exposed lines into relabelled series. The result is shared by all targets that
 //! have the same scrape rules, the same label names, and the same values in the labels that rules
-//! read (the same `Shape`), and by others for which it turns out equal (`block_cache`).
+//! read (the same `TargetShape`), and by others for which it turns out equal (`block_cache`).
 //!
 //! Source of the semantics: Prometheus scrape/scrape.go `mutateSampleLabels`,
 //! `resolveConflictingExposedLabels`, `verifyLabelLimits`.
 
 use super::block_cache::BlockCache;
-use super::derived_block::{DerivedBlock, Pattern, Reject};
+use super::derived_block::{DerivedBlock, PlaceholderPattern, RejectReason};
 use super::families::{self, SharedFamilies};
 use super::inherit::add_inherited;
 use super::lines::Lines;
 use super::run::BlockPair;
 use super::series_hash::sum_labels;
-use super::shape::Shape;
+use super::shape::TargetShape;
 use super::template::BlockBuilder;
 use super::text_block::TextBlock;
 use super::usage::Usage;
@@ -22,7 +22,7 @@ use ringscrape_exposition::{self as exposition, Dialect, Exposed};
 use ringscrape_model::job_options::{self, SeriesOptions};
 use ringscrape_model::labels::{Labels, LabelsBuilder, Value};
 use ringscrape_model::names::{Validation, not_legacy};
-use ringscrape_model::relabel::{BlockRoom, Rules, Verdict};
+use ringscrape_model::relabel::{BlockRelabeller, Rules, Verdict};
 use ringscrape_model::settings::ScrapeRules;
 use ringscrape_wal::definition::{self as wal, Family, FamilyKind, Id, next_id};
 use std::rc::Rc;
@@ -77,7 +77,7 @@ impl SeriesRules {
 
     /// The metric type under which the labels of line `index` are read.
     pub(crate) fn kind(&self, block: &TextBlock, index: u32) -> FamilyKind {
-        let used = block.kinds[index as usize].used;
+        let used = block.kinds[index as usize].parsed_as;
         used.filter(|_| !self.options.bounds_as_exposed)
             .unwrap_or_default()
     }
@@ -94,18 +94,18 @@ impl SeriesRules {
 
 /// Relabels blocks of exposed lines and caches the results. Shared by all targets that have the
 /// same scrape rules, the same label names, and the same values in the labels that rules read (the
-/// same `Shape`).
+/// same `TargetShape`).
 #[derive(Debug)]
 pub(crate) struct Derivation {
     /// Unique in this process; never reused.
     pub(crate) id: Id,
     pub(crate) rules: SeriesRules,
-    pub(crate) shape: Shape,
+    pub(crate) shape: TargetShape,
     /// The automatic series (`up`, `scrape_*`), which have only a name and the target's labels.
     pub(crate) automatic: Arc<wal::Block>,
-    /// The list of series for a log record that holds only the automatic series (`up`, `scrape_*`).
+    /// The list of series for a WAL record that holds only the automatic series (`up`, `scrape_*`).
     pub(crate) automatic_layout: Arc<wal::Layout>,
-    /// An empty list of series, for a log record that holds nothing but staleness markers.
+    /// An empty list of series, for a WAL record that holds nothing but staleness markers.
     pub(crate) empty_layout: Arc<wal::Layout>,
     pub(super) blocks: BlockCache,
     families: Option<Rc<SharedFamilies>>,
@@ -114,7 +114,7 @@ pub(crate) struct Derivation {
 impl Derivation {
     pub(super) fn new(
         rules: SeriesRules,
-        shape: Shape,
+        shape: TargetShape,
         blocks: BlockCache,
         families: Option<Rc<SharedFamilies>>,
     ) -> Self {
@@ -163,21 +163,21 @@ impl Derivation {
     }
 
     /// Returns `block` with its relabelled form, which is computed and cached on first use.
-    pub(super) fn pair(
+    pub(super) fn block_pair(
         &self,
         block: &Rc<TextBlock>,
         inherited: &[Family],
         hasher: &RandomState,
     ) -> Rc<BlockPair> {
-        let source = self.blocks.source(block.id, inherited);
+        let source = self.blocks.source_hash(block.id, inherited);
         self.blocks.get(source).unwrap_or_else(|| {
-            let derived = self.derive(block, inherited, hasher);
-            let key = self.blocks.identify(source, &derived);
+            let derived = self.relabel_block(block, inherited, hasher);
+            let key = self.blocks.share_block(source, &derived);
             self.blocks.add(key, block, derived)
         })
     }
 
-    pub(super) fn derive(
+    pub(super) fn relabel_block(
         &self,
         block: &TextBlock,
         inherited: &[Family],
@@ -188,12 +188,17 @@ impl Derivation {
                 sealed_by: None,
                 ..DerivedBlock::clone(&sealed)
             };
-            let has = |one| sealed.blocks[0].all_families().any(|own| own == one);
+            let has = |family| {
+                sealed.blocks[0]
+                    .all_families()
+                    .any(|other_family| other_family == family)
+            };
             if sealed.sealed_by == Some(self.id) && inherited.iter().all(has) {
                 return derived;
             }
-            // Its lines cannot be rebuilt from the series of these rules.
-            block.settle(&Rc::new(derived));
+            // Keep the series from sealing as the source of the block's text, which cannot be
+            // rebuilt from the series that the current rules produce.
+            block.rebind_sealed(&Rc::new(derived));
         }
         let mut labels = LabelsBuilder::new();
         let lines = &*block.temporary_lines();
@@ -202,13 +207,14 @@ impl Derivation {
         let mut rejects = Vec::new();
         let mut automatic_like = Vec::new();
         let mut exposed = Vec::new();
-        let mut declared = families::declared(block.dialect, lines, self.rules.feeds_otlp);
+        let mut declared = families::declared_families(block.dialect, lines, self.rules.feeds_otlp);
         add_inherited(&mut declared, inherited, block.dialect, lines);
         let mut renamed = Vec::new();
         let mut own = self.shape.labels.iter();
         let plain = self.rules.is_plain() && !own.any(|(name, _)| self.rules.options.changes(name));
         let rules = &self.rules.metric_relabel_configs;
-        let mut room = BlockRoom::new(rules, self.shape.read(), &Labels::default());
+        let mut relabeller =
+            BlockRelabeller::new(rules, self.shape.read_by_rules(), &Labels::default());
         for index in 0..block.len() {
             before.push(builder.entries.len() as u16);
             if plain
@@ -219,14 +225,26 @@ impl Derivation {
                 }
                 continue;
             }
-            match self.series(block, lines.series(index), index, &mut labels, &mut room) {
+            match self.series(
+                block,
+                lines.series(index),
+                index,
+                &mut labels,
+                &mut relabeller,
+            ) {
                 Ok(false) => {}
                 Err(reject) => rejects.push((index, reject)),
                 Ok(true) => {
                     if self.rules.types_each_block {
-                        let series = (block.dialect, lines.series(index));
+                        let series = lines.series(index);
                         let name = labels.text("__name__");
-                        families::follow_renaming(&declared, &mut renamed, series, name);
+                        families::follow_renaming(
+                            &declared,
+                            &mut renamed,
+                            block.dialect,
+                            series,
+                            name,
+                        );
                     }
                     if AUTOMATIC_NAMES.contains(&labels.text("__name__")) {
                         automatic_like.push(builder.entries.len() as u32);
@@ -249,13 +267,13 @@ impl Derivation {
         let ids = (0..wal.labels.count())
             .map(|index| sum_labels(hasher, &series.bytes[series.entry(index).0]));
         DerivedBlock {
-            ids: ids.collect(),
+            label_hashes: ids.collect(),
             kept_before: (!all_kept).then(|| before.into()),
-            pattern: Pattern::of(&series),
-            automatic_like: automatic_like.into(),
+            pattern: PlaceholderPattern::of(&series),
+            automatic_name_indices: automatic_like.into(),
             rejects: rejects.into(),
             blocks: Box::new([Arc::new(wal)]),
-            places: Box::default(),
+            locations: Box::default(),
             is_rarely_read: false,
             usage: Usage::default(),
             sealed_by: None,
@@ -296,14 +314,14 @@ impl Derivation {
         series: &[u8],
         index: u32,
         labels: &mut LabelsBuilder,
-        room: &mut BlockRoom<'_>,
-    ) -> Result<bool, Reject> {
+        relabeller: &mut BlockRelabeller<'_>,
+    ) -> Result<bool, RejectReason> {
         let kind = self.rules.kind(block, index);
         let options = &self.rules.options;
         match exposition::series_labels(block.dialect, series, kind, labels) {
             Ok(()) => {}
             Err(_) if options.lenient_parsing => read_first_values(block.dialect, series, labels),
-            Err(error) => return Err(Reject::Series(error.to_string())),
+            Err(error) => return Err(RejectReason::Series(error.to_string())),
         }
         if self.rules.honor_labels {
             // An exposed label with an empty value suppresses the target's label. The Pushgateway
@@ -319,9 +337,9 @@ impl Derivation {
         } else {
             self.merge(labels);
         }
-        let verdict = room
-            .apply(labels, series.len())
-            .map_err(|excess| Reject::LabelLimit(format!("`metric_relabel_configs`: {excess}")))?;
+        let verdict = relabeller.apply(labels, series.len()).map_err(|excess| {
+            RejectReason::LabelLimit(format!("`metric_relabel_configs`: {excess}"))
+        })?;
         if verdict == Verdict::Drop || labels.is_empty() {
             return Ok(false);
         }
@@ -333,7 +351,7 @@ impl Derivation {
             let series = String::from_utf8_lossy(series).into_owned();
             let reason =
                 format!("missing metric name (__name__ label) after relabelling: {series}");
-            return Err(Reject::Series(reason));
+            return Err(RejectReason::Series(reason));
         }
         if self.rules.validation == Validation::Legacy {
             check_legacy_names(labels)?;
@@ -362,7 +380,7 @@ impl Derivation {
         }
     }
 
-    /// Like `merge`, but also renames a series that would pass for an automatic one.
+    /// Like `merge`, but also renames a series that could be mistaken for an automatic one.
     fn merge_like_vmagent(&self, labels: &mut LabelsBuilder) {
         let metric = labels.text("__name__");
         if labels.len() == 1 && is_automatic(metric) {
@@ -379,11 +397,11 @@ impl Derivation {
 
     /// Checks the label limits, except for the length of target label values, which is checked per
     /// target.
-    fn check_limits(&self, labels: &LabelsBuilder) -> Result<(), Reject> {
+    fn check_limits(&self, labels: &LabelsBuilder) -> Result<(), RejectReason> {
         let rules = &self.rules;
         let metric = || labels.text("__name__").chars().take(50).collect::<String>();
         if rules.label_limit > 0 && labels.len() as u64 > rules.label_limit {
-            return Err(Reject::LabelLimit(format!(
+            return Err(RejectReason::LabelLimit(format!(
                 "label_limit exceeded (metric: {}, number of labels: {}, limit: {})",
                 metric(),
                 labels.len(),
@@ -393,7 +411,7 @@ impl Derivation {
         for (name, value) in labels.iter() {
             let limit = rules.label_name_length_limit;
             if limit > 0 && name.len() as u64 > limit {
-                return Err(Reject::LabelLimit(format!(
+                return Err(RejectReason::LabelLimit(format!(
                     "label_name_length_limit exceeded (metric: {}, label name: {:.50}, \
                      length: {}, limit: {limit})",
                     metric(),
@@ -406,7 +424,7 @@ impl Derivation {
                 && limit > 0
                 && text.len() as u64 > limit
             {
-                return Err(Reject::LabelLimit(format!(
+                return Err(RejectReason::LabelLimit(format!(
                     "label_value_length_limit exceeded (metric: {}, label name: {:.50}, \
                      value: {:?}, length: {}, limit: {limit})",
                     metric(),
@@ -437,16 +455,19 @@ fn read_first_values(dialect: Dialect, series: &[u8], labels: &mut LabelsBuilder
     }
 }
 
-fn check_legacy_names(labels: &LabelsBuilder) -> Result<(), Reject> {
+fn check_legacy_names(labels: &LabelsBuilder) -> Result<(), RejectReason> {
     let metric = labels.text("__name__");
     if !Validation::Legacy.allows_metric(metric) {
-        return Err(Reject::Series(format!("metric {}", not_legacy(metric))));
+        return Err(RejectReason::Series(format!(
+            "metric {}",
+            not_legacy(metric)
+        )));
     }
     match labels
         .iter()
         .find(|(name, _)| !Validation::Legacy.allows_label(name))
     {
-        Some((name, _)) => Err(Reject::Series(format!(
+        Some((name, _)) => Err(RejectReason::Series(format!(
             "metric {metric:.100}: label {}",
             not_legacy(name)
         ))),

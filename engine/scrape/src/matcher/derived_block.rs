@@ -1,5 +1,5 @@
 //! The result of relabelling a block of exposed lines: maps each line to its series in the
-//! write-ahead log.
+//! WAL.
 
 use super::RC_BYTES;
 use super::usage::Usage;
@@ -9,18 +9,18 @@ use std::sync::Arc;
 /// Which target labels the series of a block have placeholders for. The placeholders are filled in
 /// for each target.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) enum Pattern {
+pub(crate) enum PlaceholderPattern {
     /// The block has no series.
     Nothing,
     /// All series have placeholders for these target labels, in ascending order.
     Same(Box<[u16]>),
     /// The series differ in which target labels they have placeholders for.
-    Mixed(Box<HoleSets>),
+    Mixed(Box<PlaceholderSets>),
 }
 
 /// The distinct sets of placeholders in a block.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct HoleSets {
+pub(crate) struct PlaceholderSets {
     sets: Vec<Box<[u16]>>,
     /// For each series, an index into `sets`.
     of_series: Vec<u16>,
@@ -28,7 +28,7 @@ pub(crate) struct HoleSets {
 
 /// Why a series fails the whole scrape.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
-pub(crate) enum Reject {
+pub(crate) enum RejectReason {
     /// The series' labels are invalid.
     Series(String),
     /// A label limit is exceeded.
@@ -38,38 +38,39 @@ pub(crate) enum Reject {
 /// The series that relabelling produced from a text block.
 #[derive(Debug, Clone)]
 pub(crate) struct DerivedBlock {
-    /// The blocks of series, as stored in the log, that hold the series that relabelling kept.
+    /// The blocks of series, as stored in the WAL, that hold the series that relabelling kept.
     /// There is only one, unless the `regroup` module has sorted the series by object (such as a
     /// pod).
     pub(crate) blocks: Box<[Arc<wal::Block>]>,
     /// If the `regroup` module has sorted the series by object (such as a pod), holds for each
     /// series an index into `blocks` and the series' index in that block. Otherwise empty.
-    pub(super) places: Box<[(u16, u16)]>,
-    /// Whether the series are among many that `regroup` has sorted. Remote write encodes those in
-    /// advance, and then does not read their labels.
+    pub(super) locations: Box<[(u16, u16)]>,
+    /// Whether the series belong to a large body that `regroup` has sorted. Remote write encodes
+    /// such series in advance, and afterwards does not read their labels.
     pub(super) is_rarely_read: bool,
     pub(super) usage: Usage,
-    /// The `Derivation` that made it, if that was for `seal` and not for a cache.
+    /// If the block was relabelled early (see `seal`) and is in no cache, the ID of the
+    /// `Derivation` that relabelled it.
     pub(super) sealed_by: Option<wal::Id>,
     /// For each line of the text block, how many earlier lines relabelling kept, followed by the
     /// total. `None` if all are kept.
     pub(super) kept_before: Option<Box<[u16]>>,
     /// For each kept series, the hash of its own labels (see `series_hash`).
-    pub(crate) ids: Box<[u32]>,
-    pub(crate) pattern: Pattern,
+    pub(crate) label_hashes: Box<[u32]>,
+    pub(crate) pattern: PlaceholderPattern,
     /// The indices, among the kept series, of those that have the name of an automatic series such
     /// as `up`.
-    pub(crate) automatic_like: Box<[u32]>,
+    pub(crate) automatic_name_indices: Box<[u32]>,
     /// The indices of the lines that fail the scrape, in ascending order, each with the reason.
-    pub(crate) rejects: Box<[(u32, Reject)]>,
+    pub(crate) rejects: Box<[(u32, RejectReason)]>,
 }
 
 impl DerivedBlock {
-    /// Returns the block, as stored in the log, that holds a series, and the series' index in that
+    /// Returns the block, as stored in the WAL, that holds a series, and the series' index in that
     /// block. `kept` is the series' index among those that relabelling kept.
     #[inline]
     pub(crate) fn series(&self, kept: u32) -> (&Arc<wal::Block>, u32) {
-        match self.places.get(kept as usize) {
+        match self.locations.get(kept as usize) {
             Some(&(block, entry)) => (&self.blocks[usize::from(block)], entry.into()),
             None => (&self.blocks[0], kept),
         }
@@ -88,7 +89,7 @@ impl DerivedBlock {
     /// The index of line `index` among the series that relabelling kept, or `None` if it was
     /// dropped.
     #[inline]
-    pub(crate) fn kept(&self, index: u32) -> Option<u32> {
+    pub(crate) fn kept_index(&self, index: u32) -> Option<u32> {
         match &self.kept_before {
             None => Some(index),
             Some(before) => {
@@ -104,22 +105,22 @@ impl DerivedBlock {
         self.kept_before.is_none()
     }
 
-    /// The memory held by this block in bytes, excluding the log blocks.
+    /// The memory held by this block in bytes, excluding the WAL blocks.
     pub(crate) fn memory_bytes(&self) -> usize {
         RC_BYTES
             + size_of::<Self>()
-            + self.ids.len() * 4
+            + self.label_hashes.len() * 4
             + self
                 .kept_before
                 .as_ref()
                 .map_or(0, |before| before.len() * 2)
             + size_of_val(&*self.blocks)
-            + size_of_val(&*self.places)
+            + size_of_val(&*self.locations)
             + self.pattern.memory_bytes()
     }
 }
 
-impl Pattern {
+impl PlaceholderPattern {
     pub(super) fn of(labels: &wal::BlockLabels) -> Self {
         let holes = |kept| labels.entry(kept).1.iter().map(|hole| hole.target_label);
         let all = 0..labels.entries.len() as u32;
@@ -140,7 +141,7 @@ impl Pattern {
             }) as u16
         };
         let of_series = all.map(index).collect();
-        Self::Mixed(Box::new(HoleSets { sets, of_series }))
+        Self::Mixed(Box::new(PlaceholderSets { sets, of_series }))
     }
 
     /// The placeholders of the series with the index `kept`.

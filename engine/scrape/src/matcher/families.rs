@@ -1,12 +1,13 @@
-//! Reads the metadata of the metric families in a block, and keeps equal ones once for a shard.
+//! Reads the metadata of the metric families in a block, and stores equal metadata only once per
+//! shard.
 //!
-//! A family's comments belong to its first line. Where that has a label of the host's own, such as
-//! a device, each host would otherwise have a copy of the help text.
+//! A family's comments are stored with its first line. If that line has a host-specific label, such
+//! as a device, each host would otherwise have its own copy of the help text.
 
 use super::RC_BYTES;
 use super::lines::Lines;
 use super::run::TextRun;
-use super::text_block::Fresh;
+use super::text_block::NewLines;
 use ahash::{AHashMap, AHashSet};
 use ringscrape_exposition::{self as exposition, Comment, Dialect};
 use ringscrape_wal::definition::{Block, Family, FamilyKind, next_id};
@@ -38,13 +39,15 @@ impl SharedFamilies {
     pub(super) fn sweep(&self) {
         let mut all = self.0.borrow_mut();
         all.retain(|family| Arc::strong_count(family) > 1);
-        let room = 2 * all.len();
-        all.shrink_to(room);
+        let capacity = 2 * all.len();
+        all.shrink_to(capacity);
     }
 
     pub(super) fn memory_bytes(&self) -> usize {
         let all = self.0.borrow();
-        all.iter().map(|one| RC_BYTES + family_bytes(one)).sum()
+        all.iter()
+            .map(|family| RC_BYTES + family_bytes(family))
+            .sum()
     }
 }
 
@@ -54,31 +57,32 @@ pub(super) fn family_bytes(family: &Family) -> usize {
 
 /// HELP, TYPE and UNIT of the families that a block's text declares. As in Prometheus, the last
 /// comments for a name count, unless the block `feeds_otlp`.
-pub(super) fn declared(dialect: Dialect, lines: &Lines, feeds_otlp: bool) -> Vec<Family> {
+pub(super) fn declared_families(dialect: Dialect, lines: &Lines, feeds_otlp: bool) -> Vec<Family> {
     let has_comments = |index: &u32| {
         let (start, _) = lines.series[*index as usize];
         lines.text[lines.start(*index)..start as usize].contains(&b'#')
     };
     let commented = (0..lines.ends.len() as u32).filter(has_comments);
     let prefixes = commented.map(|index| lines.prefix(index));
-    let (mut all, shared_names) = merged(dialect, prefixes.clone());
+    let (mut all, shared_names) = merge_families(dialect, prefixes.clone());
     if feeds_otlp && !shared_names.is_empty() {
         let apart = prefixes.flat_map(|prefix| declared_by(dialect, [prefix].into_iter()));
-        let mut apart = Vec::from_iter(apart.filter(|own| shared_names.contains(&own.name)));
+        let mut apart = Vec::from_iter(apart.filter(|family| shared_names.contains(&family.name)));
         // A series with the bare name belongs to the last one.
-        apart.sort_by_key(|own| own.kind != FamilyKind::Counter);
-        all.retain(|own| !shared_names.contains(&own.name));
+        apart.sort_by_key(|family| family.kind != FamilyKind::Counter);
+        all.retain(|family| !shared_names.contains(&family.name));
         all.extend(apart);
     }
     all
 }
 
-/// Adds the family of `series` to the `renamed` ones if rules have given that another `name`, so
-/// that it keeps its type.
+/// If relabelling has changed the metric name of `series` to `name`, adds a copy of its family to
+/// `renamed`, so that the series keeps its type.
 pub(super) fn follow_renaming(
     families: &[Family],
     renamed: &mut Vec<Family>,
-    (dialect, series): (Dialect, &[u8]),
+    dialect: Dialect,
+    series: &[u8],
     name: &str,
 ) {
     let rest = series.strip_prefix(name.as_bytes());
@@ -92,7 +96,7 @@ pub(super) fn follow_renaming(
     if exposed.value == name {
         return;
     }
-    let is_free = |stem: &&str| families.iter().all(|own| *own.name != **stem);
+    let is_free = |stem: &&str| families.iter().all(|family| *family.name != **stem);
     let found = families.iter().filter_map(|family| {
         let name = match (family.kind, exposed.value.strip_prefix(&*family.name)?) {
             (_, "") => name,
@@ -107,11 +111,15 @@ pub(super) fn follow_renaming(
         };
         Some((family, name))
     });
-    let found = found.max_by_key(|(own, _)| (own.kind != FamilyKind::Unknown, own.name.len()));
+    let found =
+        found.max_by_key(|(family, _)| (family.kind != FamilyKind::Unknown, family.name.len()));
     if let Some((family, name)) = found
-        && (renamed.iter()).all(|own| *own.name != *name || own.kind != family.kind)
+        && renamed
+            .iter()
+            .all(|other_family| *other_family.name != *name || other_family.kind != family.kind)
     {
-        // A rule can make a name for each series, and each must not copy a long text.
+        // A rule can give every series a different name, so truncate the texts that are copied for
+        // each name.
         let short = |text: &str| text[..text.floor_char_boundary(RENAMED_TEXT_BYTES_MAX)].into();
         // As in `declared`, counters go first.
         let at = if family.kind == FamilyKind::Counter {
@@ -131,14 +139,15 @@ pub(super) fn follow_renaming(
     }
 }
 
-/// Whether a block of `runs` has other metadata for a family than the new lines among them give it.
-/// A block keeps the families of lines that the body no longer has.
+/// Whether a block of `runs` holds metadata for a family that differs from what the new lines
+/// declare. This can happen because a block keeps the families of lines that the body no longer
+/// has.
 ///
 /// Blocks that were sorted by object are left out: they share their families with others, so
 /// copying their lines would not help.
-pub(super) fn are_outdated(dialect: Dialect, runs: &[TextRun], fresh: &Fresh) -> bool {
-    let commented = (0..fresh.len()).filter(|line| fresh.comments(*line).contains(&b'#'));
-    let of_line = |line| declared_by(dialect, [&*fresh.prefix(line)].into_iter());
+pub(super) fn are_outdated(dialect: Dialect, runs: &[TextRun], new_lines: &NewLines) -> bool {
+    let commented = (0..new_lines.len()).filter(|line| new_lines.comments(*line).contains(&b'#'));
+    let of_line = |line| declared_by(dialect, [&*new_lines.prefix(line)].into_iter());
     let new = Vec::from_iter(commented.flat_map(of_line));
     if new.is_empty() {
         return false;
@@ -146,14 +155,14 @@ pub(super) fn are_outdated(dialect: Dialect, runs: &[TextRun], fresh: &Fresh) ->
     let new = AHashMap::from_iter(new.iter().map(|family| (&*family.name, family)));
     let pass = Some(next_id());
     runs.iter()
-        .filter(|run| run.block.taken.replace(pass) != pass && run.derived.places.is_empty())
+        .filter(|run| run.block.last_pass.replace(pass) != pass && run.derived.locations.is_empty())
         .flat_map(|run| &run.derived.blocks)
         .any(|block| {
             // For OTLP, a block may have two families of one name.
-            let lacks = |new: &Family| block.all_families().all(|own| own != new);
-            (block.all_families()).any(|old| {
+            let is_missing = |new: &Family| block.all_families().all(|family| family != new);
+            block.all_families().any(|old| {
                 new.get(&*old.name)
-                    .is_some_and(|new| *new != old && lacks(new))
+                    .is_some_and(|new| *new != old && is_missing(new))
             })
         })
 }
@@ -163,17 +172,19 @@ pub(super) fn declared_by<'a>(
     dialect: Dialect,
     prefixes: impl Iterator<Item = &'a [u8]>,
 ) -> Vec<Family> {
-    merged(dialect, prefixes).0
+    merge_families(dialect, prefixes).0
 }
 
 /// Also returns the names that have had two types. In OpenMetrics, Go declares a gauge `x` and a
 /// counter `x_total` under the same name.
-fn merged<'a>(
+fn merge_families<'a>(
     dialect: Dialect,
     prefixes: impl Iterator<Item = &'a [u8]>,
 ) -> (Vec<Family>, BTreeSet<Box<str>>) {
-    let (mut families, mut shared_names) = (Vec::<Family>::new(), BTreeSet::new());
-    // Only a page with all its comments in one place has too many to search.
+    let mut families = Vec::<Family>::new();
+    let mut shared_names = BTreeSet::new();
+    // Linear search is too slow only for a body that has all its comments in one place. This map
+    // handles that case.
     let mut later = AHashMap::<Box<str>, usize>::new();
     let mut family = |name: &str, set: &mut dyn FnMut(&mut Family)| {
         let found = later.get(name).copied().or_else(|| {

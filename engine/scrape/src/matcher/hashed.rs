@@ -15,25 +15,26 @@ use std::rc::Rc;
 
 /// The maximum number of distinct label orders in one block.
 const ORDERS_MAX: usize = 250;
-/// A value in `Syntax::orders` meaning that the line's text is stored verbatim.
-const KEPT: u8 = u8::MAX;
+/// A value in `LineSyntax::orders` meaning that the line's text is stored verbatim.
+const VERBATIM: u8 = u8::MAX;
 
 /// The lines of a block, in a form from which their text can be rebuilt.
 #[derive(Debug, Clone)]
-pub(crate) struct Hashed {
+pub(crate) struct HashedLines {
     /// For each sample line, the length of the text before its value.
-    pub(super) lens: Rc<[u16]>,
-    syntax: Rc<Syntax>,
+    pub(super) prefix_lens: Rc<[u16]>,
+    syntax: Rc<LineSyntax>,
     pub(super) derived: Rc<DerivedBlock>,
 }
 
 /// Everything besides labels that is needed to rebuild the lines. Instances of one exporter usually
 /// share it.
 #[derive(Debug, PartialEq, Eq, Hash)]
-struct Syntax {
-    /// For each sample line, an index into `order_table`, or `KEPT` if its text is stored verbatim.
+struct LineSyntax {
+    /// For each sample line, an index into `order_table`, or `VERBATIM` if its text is stored
+    /// verbatim.
     orders: Box<[u8]>,
-    order_table: Box<[Rc<Order>]>,
+    order_table: Box<[Rc<LabelOrder>]>,
     /// The sample lines that follow comments, in ascending order, each with those comments.
     comments: Box<[(u32, Comments)]>,
     verbatim: Verbatim,
@@ -42,16 +43,16 @@ struct Syntax {
 /// All text before a sample line's name.
 type Comments = Rc<Box<[u8]>>;
 
-/// What the hashed blocks of one shard share.
+/// Interners for the data that the hashed blocks of one shard share.
 #[derive(Debug, Default)]
-pub(super) struct Syntaxes {
-    syntaxes: Interner<Syntax>,
+pub(super) struct SyntaxInterners {
+    syntaxes: Interner<LineSyntax>,
     comments: Interner<Box<[u8]>>,
-    orders: Interner<Order>,
+    orders: Interner<LabelOrder>,
     lens: Interner<[u16]>,
 }
 
-impl Syntaxes {
+impl SyntaxInterners {
     /// Drops what no block uses.
     pub(super) fn sweep(&mut self) {
         self.syntaxes.sweep();
@@ -61,44 +62,46 @@ impl Syntaxes {
     }
 
     pub(super) fn memory_bytes(&self) -> usize {
-        let (comments, orders) = (&self.comments, &self.orders);
-        self.syntaxes.memory_bytes(Syntax::memory_bytes)
+        let comments = &self.comments;
+        let orders = &self.orders;
+        self.syntaxes.memory_bytes(LineSyntax::memory_bytes)
             + comments.memory_bytes(|text| RC_BYTES + size_of_val(text) + text.len())
-            + orders.memory_bytes(Order::memory_bytes)
+            + orders.memory_bytes(LabelOrder::memory_bytes)
             + self.lens.memory_bytes(|lens| RC_BYTES + size_of_val(lens))
     }
 }
 
 /// A line's labels in the order in which they were exposed.
 #[derive(Debug, PartialEq, Eq, Hash)]
-struct Order {
-    labels: Box<[Exposed]>,
+struct LabelOrder {
+    labels: Box<[ExposedLabel]>,
     trailing_comma: bool,
 }
 
 /// How to write one exposed label. A number is an index into the series' sorted labels.
 #[derive(Debug, PartialEq, Eq, Hash)]
-enum Exposed {
+enum ExposedLabel {
     Same(u8),
     /// Normalisation appended `.0` to the value, as in `le="1.0"` for an exposed `le="1"`.
     Short(u8),
-    /// The label had this name, as `exported_pod` was `pod`.
+    /// The label was exposed under this name and then renamed, for example from `pod` to
+    /// `exported_pod`.
     Renamed(u8, Box<str>),
-    /// The label with this name had no value, so the series lacks it.
+    /// A label with this name was exposed with an empty value, so it is not part of the series.
     Empty(Box<str>),
 }
 
-impl Order {
+impl LabelOrder {
     fn memory_bytes(&self) -> usize {
         let names = self.labels.iter().map(|label| match label {
-            Exposed::Same(_) | Exposed::Short(_) => 0,
-            Exposed::Renamed(_, name) | Exposed::Empty(name) => name.len(),
+            ExposedLabel::Same(_) | ExposedLabel::Short(_) => 0,
+            ExposedLabel::Renamed(_, name) | ExposedLabel::Empty(name) => name.len(),
         });
         RC_BYTES + size_of::<Self>() + size_of_val(&*self.labels) + names.sum::<usize>()
     }
 }
 
-impl Hashed {
+impl HashedLines {
     /// Builds the hashed form of `lines`. Returns `None` if more than `kept_max` bytes of text
     /// would have to be stored, or if the text before a value is too long or does not end in a
     /// space.
@@ -107,13 +110,16 @@ impl Hashed {
         lines: &Lines,
         derived: &Rc<DerivedBlock>,
         kept_max: usize,
-        shared: &mut Syntaxes,
+        shared: &mut SyntaxInterners,
     ) -> Option<Self> {
         let count = lines.ends.len();
-        let (mut lens, mut orders) = (Vec::with_capacity(count), Vec::with_capacity(count));
-        let (mut commented, mut verbatim) = (Vec::new(), VerbatimBuilder::default());
-        let mut table: Vec<Order> = Vec::new();
-        let (mut encoded, mut again) = (Vec::new(), Vec::new());
+        let mut lens = Vec::with_capacity(count);
+        let mut orders = Vec::with_capacity(count);
+        let mut commented = Vec::new();
+        let mut verbatim = VerbatimBuilder::default();
+        let mut table: Vec<LabelOrder> = Vec::new();
+        let mut encoded = Vec::new();
+        let mut again = Vec::new();
         for entry in 0..count as u32 {
             let prefix = lines.prefix(entry);
             if prefix.last() != Some(&b' ') {
@@ -123,7 +129,7 @@ impl Hashed {
             let (start, end) = lines.series_in_prefix(entry);
             let series = &prefix[start as usize..end as usize];
             let labels = own_labels(derived, entry, &mut encoded);
-            let mut writes = |order: &Order| {
+            let mut writes = |order: &LabelOrder| {
                 again.clear();
                 write_series(order, &labels, &mut again)
                     .is_some_and(|()| again == prefix[start as usize..])
@@ -151,7 +157,7 @@ impl Hashed {
             if known.is_none() {
                 verbatim.push(entry, &prefix[start as usize..], end - start);
             }
-            orders.push(known.map_or(KEPT, |known| known as u8));
+            orders.push(known.map_or(VERBATIM, |known| known as u8));
         }
         let verbatim = verbatim.finish();
         if verbatim.text_bytes() > kept_max {
@@ -160,7 +166,7 @@ impl Hashed {
         let intern = |&(entry, text): &(u32, &[u8])| {
             (entry, shared.comments.intern(Box::<[u8]>::from(text)))
         };
-        let syntax = Syntax {
+        let syntax = LineSyntax {
             comments: commented.iter().map(intern).collect(),
             orders: orders.into(),
             order_table: table
@@ -170,7 +176,7 @@ impl Hashed {
             verbatim,
         };
         Some(Self {
-            lens: shared.lens.intern(lens),
+            prefix_lens: shared.lens.intern(lens),
             syntax: shared.syntaxes.intern(syntax),
             derived: derived.clone(),
         })
@@ -179,7 +185,8 @@ impl Hashed {
     /// Appends the text before the value of sample line `entry`. Returns the range of the name and
     /// labels within that text.
     pub(super) fn push_prefix(&self, entry: u32, out: &mut Vec<u8>) -> (u32, u32) {
-        let (base, syntax) = (out.len(), &*self.syntax);
+        let base = out.len();
+        let syntax = &*self.syntax;
         out.extend_from_slice(self.comments(entry));
         let start = (out.len() - base) as u32;
         if let Some(series_len) = syntax.verbatim.append(entry, out) {
@@ -201,15 +208,17 @@ impl Hashed {
     /// The comments before sample line `entry`.
     pub(super) fn comments(&self, entry: u32) -> &[u8] {
         let comments = &self.syntax.comments;
-        let place = comments.binary_search_by_key(&entry, |own| own.0);
+        let place = comments.binary_search_by_key(&entry, |comment| comment.0);
         place.map_or(&[], |place| &comments[place].1)
     }
 
     /// Restores the text of all lines.
     pub(super) fn lines(&self) -> Lines {
         let mut lines = Lines::default();
-        let (mut text, mut ends, mut series) = (Vec::new(), Vec::new(), Vec::new());
-        for entry in 0..self.lens.len() as u32 {
+        let mut text = Vec::new();
+        let mut ends = Vec::new();
+        let mut series = Vec::new();
+        for entry in 0..self.prefix_lens.len() as u32 {
             let base = text.len() as u32;
             let (start, end) = self.push_prefix(entry, &mut text);
             series.push((base + start, base + end));
@@ -224,11 +233,11 @@ impl Hashed {
     /// The memory in bytes without the labels, if no other block shares any of it.
     pub(super) fn unshared_bytes(&self) -> usize {
         let comments = self.syntax.comments.iter().map(|(_, text)| text.len());
-        size_of_val(&*self.lens) + self.syntax.memory_bytes() + comments.sum::<usize>()
+        size_of_val(&*self.prefix_lens) + self.syntax.memory_bytes() + comments.sum::<usize>()
     }
 }
 
-impl Syntax {
+impl LineSyntax {
     fn memory_bytes(&self) -> usize {
         size_of::<Self>()
             + self.orders.len()
@@ -242,7 +251,7 @@ impl Syntax {
 fn own_labels<'a>(derived: &DerivedBlock, entry: u32, encoded: &'a mut Vec<u8>) -> Vec<Label<'a>> {
     encoded.clear();
     encoded.reserve(256);
-    if let Some((block, index)) = derived.kept(entry).map(|kept| derived.series(kept)) {
+    if let Some((block, index)) = derived.kept_index(entry).map(|kept| derived.series(kept)) {
         if let Some(table) = block.labels.table() {
             table.append(index, encoded, |_, _| {});
         } else {
@@ -256,7 +265,7 @@ fn own_labels<'a>(derived: &DerivedBlock, entry: u32, encoded: &'a mut Vec<u8>) 
 }
 
 /// Determines the order in which the text `series` lists its labels.
-fn order_of(dialect: Dialect, series: &[u8], labels: &[Label<'_>]) -> Option<Order> {
+fn order_of(dialect: Dialect, series: &[u8], labels: &[Label<'_>]) -> Option<LabelOrder> {
     if labels.is_empty() {
         return None;
     }
@@ -264,38 +273,41 @@ fn order_of(dialect: Dialect, series: &[u8], labels: &[Label<'_>]) -> Option<Ord
     let exposed = exposition::exposed_labels(dialect, series);
     let exposed = exposed.iter().filter(|label| label.name != "__name__");
     let found = exposed.map(|label| {
-        let (name, value) = (label.name.as_bytes(), label.value.as_bytes());
+        let name = label.name.as_bytes();
+        let value = label.value.as_bytes();
         if value.is_empty() {
-            return Some(Exposed::Empty((*label.name).into()));
+            return Some(ExposedLabel::Empty((*label.name).into()));
         }
-        let short = || place(&|own| own.0 == name && own.1.strip_suffix(b".0") == Some(value));
+        let short =
+            || place(&|label| label.0 == name && label.1.strip_suffix(b".0") == Some(value));
         let renamed = || {
-            Some(Exposed::Renamed(
-                place(&|own| own.1 == value)?,
+            Some(ExposedLabel::Renamed(
+                place(&|label| label.1 == value)?,
                 (*label.name).into(),
             ))
         };
-        (place(&|own| *own == (name, value)).map(Exposed::Same))
-            .or_else(|| short().map(Exposed::Short))
+        place(&|label| *label == (name, value))
+            .map(ExposedLabel::Same)
+            .or_else(|| short().map(ExposedLabel::Short))
             .or_else(renamed)
     });
-    Some(Order {
+    Some(LabelOrder {
         labels: found.collect::<Option<_>>()?,
         trailing_comma: series.ends_with(b",}"),
     })
 }
 
 /// Rebuilds a series' text from its labels, followed by a space.
-fn write_series(order: &Order, labels: &[Label<'_>], out: &mut Vec<u8>) -> Option<()> {
+fn write_series(order: &LabelOrder, labels: &[Label<'_>], out: &mut Vec<u8>) -> Option<()> {
     let (_, metric) = labels.iter().find(|(name, _)| *name == b"__name__")?;
     out.extend_from_slice(metric);
     let label = |place: &u8| labels.get(usize::from(*place));
     for (number, exposed) in order.labels.iter().enumerate() {
         let (name, mut value) = match exposed {
-            Exposed::Same(place) => *label(place)?,
-            Exposed::Short(place) => (label(place)?.0, label(place)?.1.strip_suffix(b".0")?),
-            Exposed::Renamed(place, name) => (name.as_bytes(), label(place)?.1),
-            Exposed::Empty(name) => (name.as_bytes(), &[][..]),
+            ExposedLabel::Same(place) => *label(place)?,
+            ExposedLabel::Short(place) => (label(place)?.0, label(place)?.1.strip_suffix(b".0")?),
+            ExposedLabel::Renamed(place, name) => (name.as_bytes(), label(place)?.1),
+            ExposedLabel::Empty(name) => (name.as_bytes(), &[][..]),
         };
         out.push(if number == 0 { b'{' } else { b',' });
         out.extend_from_slice(name);

@@ -13,21 +13,23 @@ use ringscrape_wal::definition::{Family, FamilyKind, Id};
 use std::borrow::Cow;
 use std::rc::Rc;
 
-/// Each block has a copy in the WAL, and OTLP sends no more than this.
+/// The longest inherited HELP or UNIT. Every inheriting block stores a copy in the WAL, and OTLP
+/// sends no more than this.
 const TEXT_BYTES_MAX: usize = 2 << 10;
 /// Once a block has inherited this much HELP and UNIT, further texts are cut shorter.
 const BLOCK_TEXT_BYTES_SOFT: usize = 16 << 10;
 const SHORT_TEXT_BYTES_MAX: usize = 512;
-/// `in_force` skips longer comments, which it would read again for each block.
+/// `applicable_family` skips comments longer than this, because it would parse them again for each
+/// block.
 const PREFIX_BYTES_MAX: usize = 64 << 10;
-const ENDINGS: [&str; 8] = [
+const NAME_SUFFIXES: [&str; 8] = [
     "total", "info", "bucket", "sum", "count", "created", "gsum", "gcount",
 ];
 
-/// What the blocks of one body inherit.
+/// The metric families that each block of one body inherits from other blocks.
 #[derive(Default)]
-pub(super) struct Inherited {
-    heirs: AHashMap<Id, Heir>,
+pub(super) struct InheritedFamilies {
+    blocks: AHashMap<Id, InheritingBlock>,
     /// The typed families so far by name, each with the block that declares it.
     declared: AHashMap<Box<str>, (Family, Id)>,
     /// The lines with a TYPE that no new line has followed yet.
@@ -35,16 +37,17 @@ pub(super) struct Inherited {
 }
 
 /// A block with series whose TYPE line is in another.
-struct Heir {
+struct InheritingBlock {
     own: Vec<Family>,
     inherited: Vec<Family>,
     text_bytes: usize,
 }
 
-impl Inherited {
+impl InheritedFamilies {
     /// Reads the body's next lines. `is_new` says that their block is still to be relabelled.
     pub(super) fn read(&mut self, block: &Rc<TextBlock>, is_new: bool, from: u32, to: u32) {
-        let (mut text, mut last_name) = (Vec::new(), String::new());
+        let mut text = Vec::new();
+        let mut last_name = String::new();
         for entry in from..to {
             if block.kinds[entry as usize].declared.is_some() {
                 self.unread.push((block.clone(), entry));
@@ -69,20 +72,21 @@ impl Inherited {
         let of_stem = of_stem.filter(|(family, _)| family.kind != FamilyKind::Gauge);
         for (family, id) in self.declared.get(name).into_iter().chain(of_stem) {
             if *id != block.id {
-                let heir = self.heirs.entry(block.id);
-                heir.or_insert_with(|| Heir::new(block)).add(family);
+                let heir = self.blocks.entry(block.id);
+                heir.or_insert_with(|| InheritingBlock::new(block))
+                    .add(family);
             }
         }
     }
 
     pub(super) fn of(&self, block: &TextBlock) -> &[Family] {
-        self.heirs
+        self.blocks
             .get(&block.id)
             .map_or(&[], |heir| &heir.inherited)
     }
 }
 
-impl Heir {
+impl InheritingBlock {
     fn new(block: &TextBlock) -> Self {
         let declares = |entry: &u32| block.kinds[*entry as usize].declared.is_some();
         let own = (0..block.len()).filter(declares);
@@ -94,7 +98,9 @@ impl Heir {
     }
 
     fn add(&mut self, family: &Family) {
-        let is_it = |one: &Family| one.kind == family.kind && one.name == family.name;
+        let is_it = |other_family: &Family| {
+            other_family.kind == family.kind && other_family.name == family.name
+        };
         if self.inherited.iter().any(is_it) || self.own.contains(family) {
             return;
         }
@@ -107,8 +113,9 @@ impl Heir {
     }
 }
 
-/// Adds the families that a block inherits. They go last, since its own may be outdated. But a
-/// counter whose series end in `_total` leaves the bare name to another family.
+/// Adds the families that a block inherits. They are added last, so that they override the block's
+/// own, which may be outdated. The exception is a counter whose series end in `_total`: it must not
+/// override another family with the same bare name.
 pub(super) fn add_inherited(
     all: &mut Vec<Family>,
     inherited: &[Family],
@@ -120,9 +127,9 @@ pub(super) fn add_inherited(
             name_of(dialect, lines.series(index)).strip_suffix("_total") == Some(&*family.name)
         };
         let gives_way = family.kind == FamilyKind::Counter
-            && all
-                .iter()
-                .any(|own| own.name == family.name && own.kind != family.kind)
+            && all.iter().any(|other_family| {
+                other_family.name == family.name && other_family.kind != family.kind
+            })
             && (0..lines.ends.len() as u32).any(is_total);
         all.insert(if gives_way { 0 } else { all.len() }, family.clone());
     }
@@ -142,13 +149,13 @@ fn families_at(block: &TextBlock, entry: u32) -> impl Iterator<Item = Family> {
     let mut prefix = Vec::new();
     block.push_prefix(entry, &mut prefix);
     let all = declared_by(block.dialect, [&*prefix].into_iter());
-    all.into_iter().filter_map(to_pass_on)
+    all.into_iter().filter_map(inheritable)
 }
 
 /// The last family that a line's `prefix` declares, if a later `series` belongs to it.
-pub(super) fn in_force(dialect: Dialect, prefix: &[u8], series: &[u8]) -> Option<Family> {
-    let prefix = Some(prefix).filter(|own| own.len() <= PREFIX_BYTES_MAX);
-    let family = to_pass_on(declared_by(dialect, prefix.into_iter()).pop()?)?;
+pub(super) fn applicable_family(dialect: Dialect, prefix: &[u8], series: &[u8]) -> Option<Family> {
+    let prefix = Some(prefix).filter(|prefix| prefix.len() <= PREFIX_BYTES_MAX);
+    let family = inheritable(declared_by(dialect, prefix.into_iter()).pop()?)?;
     let name = name_of(dialect, series);
     let is_part = family.kind != FamilyKind::Gauge && stem_of(&name) == Some(&*family.name);
     (is_part || *name == *family.name).then_some(family)
@@ -156,10 +163,10 @@ pub(super) fn in_force(dialect: Dialect, prefix: &[u8], series: &[u8]) -> Option
 
 pub(super) fn stem_of(name: &str) -> Option<&str> {
     let (stem, ending) = name.rsplit_once('_')?;
-    ENDINGS.contains(&ending).then_some(stem)
+    NAME_SUFFIXES.contains(&ending).then_some(stem)
 }
 
-fn to_pass_on(mut family: Family) -> Option<Family> {
+fn inheritable(mut family: Family) -> Option<Family> {
     cut_texts(&mut family, TEXT_BYTES_MAX);
     (family.kind != FamilyKind::Unknown).then_some(family)
 }

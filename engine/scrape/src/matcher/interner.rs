@@ -29,8 +29,8 @@ impl<T: Hash + Eq + ?Sized> Interner<T> {
     /// Drops the values that nothing else refers to.
     pub(super) fn sweep(&mut self) {
         self.0.retain(|value| Rc::strong_count(value) > 1);
-        let room = 2 * self.0.len();
-        self.0.shrink_to(room);
+        let capacity = 2 * self.0.len();
+        self.0.shrink_to(capacity);
     }
 
     /// The sum of `bytes` over all values.

@@ -1,4 +1,4 @@
-//! A set of a body's sample lines that is small if they are neighbours.
+//! A set of sample line indices, stored as ranges so that consecutive lines take little memory.
 
 /// Ascending ranges of line indices that do not touch.
 #[derive(Debug, Default, PartialEq, Eq, Hash)]

@@ -24,19 +24,21 @@ impl Lines {
         }
     }
 
-    /// Appends the values of these sample lines for as long as `window` has them from offset `at`
-    /// on, each with a plain value. Returns the line and the offset at which it stopped.
+    /// Matches these sample lines against `window` from offset `at` and appends their values, for
+    /// as long as the text is equal and each value is a plain number. Returns the line and the
+    /// offset at which it stopped.
     ///
     /// Most lines of most bodies are read here. Inlined, the loop would run out of registers.
     #[inline(never)]
-    pub(super) fn follow_plain(
+    pub(super) fn match_plain_lines(
         &self,
         lines: Range<u32>,
         window: &[u8],
         mut at: usize,
         values: &mut Vec<f64>,
     ) -> (u32, usize) {
-        let (mut start, values_before) = (self.start(lines.start), values.len());
+        let mut start = self.start(lines.start);
+        let values_before = values.len();
         for end in &self.ends[lines.start as usize..lines.end as usize] {
             let prefix = &self.text[start..*end as usize];
             let value_at = at + prefix.len();
@@ -47,7 +49,8 @@ impl Lines {
                 break;
             };
             values.push(value);
-            (start, at) = (*end as usize, value_at + len);
+            start = *end as usize;
+            at = value_at + len;
         }
         (lines.start + (values.len() - values_before) as u32, at)
     }

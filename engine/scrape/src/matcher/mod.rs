@@ -8,12 +8,12 @@
 //! text and parses only the number after it.
 //!
 //! **Terms.** An *entry* is one sample line with the comments before it, and its *prefix* is all
-//! its text before the value. A *raw index* numbers the sample lines of a layout, in the order of
+//! its text before the value. A *line index* numbers the sample lines of a layout, in the order of
 //! the body, dropped ones included. A *kept index* numbers the entries of one block that
-//! relabelling kept. A *position* numbers the values of a logged scrape.
+//! relabelling kept. A *position* numbers the values of a scrape's WAL record.
 //!
-//! Protobuf, and text that is converted, are first written as lines. `origins` saves that work for
-//! bytes that were there last time.
+//! Protobuf, and text that is converted, are first written as lines. `origins` skips that work for
+//! bytes that are unchanged since the previous scrape.
 //!
 //! **Memory.** Similar bodies use the same blocks (`sharing`). Blocks that few targets share are
 //! compacted (`usage`, `sweep`): hashes replace their text (`hashed`) and their labels are
@@ -62,15 +62,15 @@ mod verbatim;
 mod walk;
 
 pub(crate) use derive::{Derivation, SeriesRules, extra_series};
-pub(crate) use derived_block::Reject;
-pub(crate) use filter::Filter;
+pub(crate) use derived_block::RejectReason;
+pub(crate) use filter::LineFilter;
 pub(crate) use layout::{Layout, push_run};
 pub(crate) use origins::Sources;
 pub(crate) use run::{TextRun, is_fragmented};
-pub(crate) use scratch::{HistogramFault, RawExemplar, RawHistogram, Scratch, Segment, Source};
+pub(crate) use scratch::{HistogramError, LineSource, RawExemplar, RawHistogram, Scratch, Segment};
 pub(crate) use series_hash::SeriesHasher;
 pub use sweep::MemoryUse;
-pub(crate) use tables::Parts;
+pub(crate) use tables::LayoutParts;
 pub use tables::Tables;
 pub(crate) use walk::written::LINE_END;
 pub(crate) use walk::{BodyError, Matcher};

@@ -9,11 +9,12 @@ use std::cell::{Cell, OnceCell, RefCell};
 use std::num::NonZeroU64;
 use std::rc::Rc;
 
-/// The lines of a text body that were read between two written lines.
+/// The lines of a converted text body that were consumed to produce one output line.
 pub(crate) type Sources = Rc<[SourceLine]>;
 
-/// The origins of a block's lines. Empty until a written line is found in the block, so that plain
-/// text, and lines that come only once, take no memory here.
+/// For each line of a block, the key and the source lines from which it was generated. Empty until
+/// a generated line matches a line of the block, so that plain text and lines that occur only once
+/// take no memory here.
 #[derive(Debug, Default)]
 pub(super) struct Origins {
     keys: OnceCell<Box<[Cell<Option<NonZeroU64>>]>>,

@@ -7,42 +7,45 @@ use ahash::{AHashMap, AHashSet};
 use ringscrape_exposition::{self as exposition, Dialect};
 use ringscrape_wal::definition::FamilyKind::{self, Counter, Gauge, Unknown};
 
-/// Beyond this, only the type is kept of a family that has no remaining series so far.
+/// Once the stored comments exceed this size, only the type is kept for families that have no
+/// remaining series so far.
 const TEXT_BYTES_MAX: usize = if cfg!(test) { 1 << 10 } else { 1 << 20 };
 
 /// One family's comments.
 #[derive(Debug, Default)]
-struct Orphan {
+struct OrphanedComments {
     text: Vec<u8>,
     kind: Option<FamilyKind>,
     /// The index in the body of the line that had them.
-    raw: u32,
+    line_index: u32,
 }
 
-/// The families whose comments have no line, by the hashes of their names. Counters have keys of
-/// their own, because in OpenMetrics the family of `x_total` has the same name as a gauge `x`.
+/// The comments of families whose first line was removed, keyed by a hash of the family name.
+/// Counters have separate keys, because in OpenMetrics the family of `x_total` has the same name as
+/// a gauge `x`.
 #[derive(Debug, Default)]
-pub(super) struct Orphans {
-    whole: AHashMap<u64, Orphan>,
+pub(super) struct OrphanedFamilies {
+    comments: AHashMap<u64, OrphanedComments>,
     text_bytes: usize,
     kinds: AHashMap<u64, FamilyKind>,
-    /// Those whose TYPE a remaining line has. Their series belong to no other family.
+    /// The families whose TYPE comment is on a line that was not removed. Their series belong to no
+    /// other family.
     declared: AHashSet<Box<str>>,
     last_name: String,
 }
 
-impl Orphans {
+impl OrphanedFamilies {
     pub(super) fn is_empty(&self) -> bool {
-        self.whole.is_empty() && self.kinds.is_empty()
+        self.comments.is_empty() && self.kinds.is_empty()
     }
 
     fn key(&self, name: &str, is_counter: bool) -> u64 {
-        self.whole.hasher().hash_one((name, is_counter))
+        self.comments.hasher().hash_one((name, is_counter))
     }
 
     /// Takes the comments in the `prefix` of the removed line `raw`.
-    pub(super) fn add(&mut self, dialect: Dialect, prefix: &[u8], raw: u32) {
-        let mut families = AHashMap::<[u64; 2], Orphan>::new();
+    pub(super) fn add(&mut self, dialect: Dialect, prefix: &[u8], line_index: u32) {
+        let mut families = AHashMap::<[u64; 2], OrphanedComments>::new();
         exposition::comment_lines(dialect, prefix, |name, kind, text| {
             let keys = [false, true].map(|is_counter| self.key(name, is_counter));
             let own = families.entry(keys).or_default();
@@ -51,12 +54,13 @@ impl Orphans {
         });
         for (keys, new) in families {
             let key = keys[usize::from(new.kind == Some(Counter))];
-            let own = self.whole.entry(key).or_default();
+            let own = self.comments.entry(key).or_default();
             // Some pages repeat a family's comments before each of its lines.
             if own.text.is_empty() || new.kind.is_some() && own.kind.is_none() {
                 self.text_bytes += new.text.len();
                 own.text.extend(new.text);
-                (own.kind, own.raw) = (new.kind, raw);
+                own.kind = new.kind;
+                own.line_index = line_index;
             }
         }
     }
@@ -74,9 +78,11 @@ impl Orphans {
                 wanted.extend([false, true].map(|is_counter| self.key(family, is_counter)));
             }
         }
-        let last = self.whole.values().map(|own| own.raw).max();
-        let is_spare = |key: &u64, own: &mut Orphan| !wanted.contains(key) && Some(own.raw) != last;
-        for (key, own) in self.whole.extract_if(is_spare) {
+        let last = self.comments.values().map(|orphan| orphan.line_index).max();
+        let is_spare = |key: &u64, orphan: &mut OrphanedComments| {
+            !wanted.contains(key) && Some(orphan.line_index) != last
+        };
+        for (key, own) in self.comments.extract_if(is_spare) {
             self.text_bytes -= own.text.len();
             let kind = own.kind.filter(|kind| *kind != Unknown);
             self.kinds.extend(kind.map(|kind| (key, kind)));
@@ -84,7 +90,7 @@ impl Orphans {
     }
 
     /// Notes the families that a remaining line with this `prefix` declares by itself.
-    pub(super) fn pass(&mut self, dialect: Dialect, prefix: &[u8]) {
+    pub(super) fn note_declared(&mut self, dialect: Dialect, prefix: &[u8]) {
         exposition::comment_lines(dialect, prefix, |name, kind, _| {
             if let Some(kind) = kind {
                 self.remove(name, kind == Counter);
@@ -93,7 +99,8 @@ impl Orphans {
         });
     }
 
-    /// Removes and returns the comments that a remaining series of this `name` lacks.
+    /// Removes and returns the orphaned comments that belong before a remaining series of this
+    /// `name`.
     pub(super) fn take(&mut self, name: &str) -> Vec<u8> {
         if self.last_name == name {
             return Vec::new();
@@ -116,7 +123,7 @@ impl Orphans {
     }
 
     fn kind(&self, key: u64) -> Option<FamilyKind> {
-        let kind = self.whole.get(&key).and_then(|own| own.kind);
+        let kind = self.comments.get(&key).and_then(|orphan| orphan.kind);
         kind.or_else(|| self.kinds.get(&key).copied())
     }
 
@@ -126,7 +133,8 @@ impl Orphans {
         if self.kind(key).is_some() {
             self.declared.insert(name.into());
         }
-        let Orphan { mut text, kind, .. } = self.whole.remove(&key).unwrap_or_default();
+        let OrphanedComments { mut text, kind, .. } =
+            self.comments.remove(&key).unwrap_or_default();
         self.text_bytes -= text.len();
         if let Some(kind) = self.kinds.remove(&key).filter(|_| kind.is_none()) {
             let name = name.replace('\\', r"\\").replace('"', "\\\"");
@@ -138,7 +146,7 @@ impl Orphans {
 
     pub(super) fn memory_bytes(&self) -> usize {
         self.text_bytes
-            + self.whole.capacity() * (size_of::<(u64, Orphan)>() + 1)
+            + self.comments.capacity() * (size_of::<(u64, OrphanedComments)>() + 1)
             + self.kinds.capacity() * (size_of::<(u64, FamilyKind)>() + 1)
     }
 }

@@ -1,10 +1,10 @@
 //! Reorders the new series of a large body so that those that describe the same object, such as a
-//! pod, are stored next to each other in the log.
+//! pod, are stored next to each other in the WAL.
 //!
 //! An exporter lists one family after another, so the name and id of a pod recur only every few
 //! thousand lines. That is too far apart for the compression of a block or a request to exploit.
 //! With each object's series adjacent, the labels that name the object are stored only once in
-//! memory, in the log and in requests.
+//! memory, in the WAL and in requests.
 //!
 //! A smaller body is reordered if its objects have very long names, as cAdvisor's containers do.
 //! Otherwise the block of each family would hold all of those names.
@@ -21,10 +21,10 @@ use std::sync::Arc;
 
 /// A block is closed once it holds this many bytes of labels.
 const BLOCK_BYTES_SOFT: usize = 1 << 20;
-/// Whatever `Regrouping` says, this many new series are regrouped if that saves
-/// `LONG_GAIN_MIN` bytes per series of label values that several blocks have.
+/// Regardless of the thresholds in `Regrouping`, this many new series are regrouped if that saves
+/// `LONG_SAVING_MIN_BYTES` per series in label values that are repeated across blocks.
 const LONG_SERIES_MIN: u32 = 500;
-const LONG_GAIN_MIN: i64 = 48;
+const LONG_SAVING_MIN_BYTES: i64 = 48;
 /// Lines that are shorter on average seldom save that much, and are not examined.
 const LONG_LINE_BYTES: usize = 192;
 
@@ -36,10 +36,10 @@ pub(crate) struct Regrouping {
     pub(crate) series_min: u32,
     /// A label counts as far from its previous occurrence if more than this many series lie between
     /// them.
-    pub(crate) near: u32,
+    pub(crate) near_distance_max: u32,
     /// A large body is regrouped if that saves at least this many bytes per series. The saving is
     /// measured in bytes of label values that repeat too far apart to be compressed.
-    pub(crate) gain_min: i64,
+    pub(crate) saving_min_bytes: i64,
     /// The maximum number of series in a regrouped block.
     pub(crate) block_len: u16,
 }
@@ -48,8 +48,8 @@ impl Default for Regrouping {
     fn default() -> Self {
         Self {
             series_min: 4_000,
-            near: 256,
-            gain_min: 12,
+            near_distance_max: 256,
+            saving_min_bytes: 12,
             block_len: 1_000,
         }
     }
@@ -57,14 +57,14 @@ impl Default for Regrouping {
 
 impl Regrouping {
     /// Whether so many new lines may be regrouped, if they are long.
-    pub(super) fn may_take(self, lines: u32) -> bool {
+    pub(super) fn may_regroup(self, lines: u32) -> bool {
         lines >= self.series_min.min(LONG_SERIES_MIN)
     }
 
     /// Whether the series of these blocks are worth examining.
-    pub(super) fn takes(self, texts: &[&Rc<TextBlock>]) -> bool {
+    pub(super) fn is_worth_examining(self, texts: &[&Rc<TextBlock>]) -> bool {
         let lines = texts.iter().map(|text| text.len()).sum();
-        lines >= self.series_min || (self.may_take(lines) && are_long(texts))
+        lines >= self.series_min || (self.may_regroup(lines) && are_long(texts))
     }
 
     /// Moves the series of `derived`, the relabelled form of `texts`, into new blocks grouped by
@@ -73,13 +73,15 @@ impl Regrouping {
         self,
         texts: &[&Rc<TextBlock>],
         derived: &mut [DerivedBlock],
-        (families, rules): (Option<&SharedFamilies>, &SeriesRules),
+        families: Option<&SharedFamilies>,
+        rules: &SeriesRules,
     ) {
         let sources: Vec<_> = derived
             .iter()
-            .map(|own| own.blocks[0].labels.get())
+            .map(|block| block.blocks[0].labels.get())
             .collect();
-        let (mut series, mut origins) = (Vec::new(), Vec::new());
+        let mut series = Vec::new();
+        let mut origins = Vec::new();
         for (source, labels) in sources.iter().enumerate() {
             for kept in 0..labels.entries.len() as u32 {
                 series.push(&labels.bytes[labels.entry(kept).0]);
@@ -90,10 +92,11 @@ impl Regrouping {
             return;
         };
 
-        let (mut blocks, mut builder) = (Vec::<Block>::new(), BlockBuilder::default());
+        let mut blocks = Vec::<Block>::new();
+        let mut builder = BlockBuilder::default();
         let mut places: Vec<_> = derived
             .iter()
-            .map(|own| vec![(0, 0); own.ids.len()])
+            .map(|block| vec![(0, 0); block.label_hashes.len()])
             .collect();
         for number in order {
             if builder.entries.len() == usize::from(self.block_len)
@@ -112,7 +115,9 @@ impl Regrouping {
         }
         // Of two families with one name, a series with the bare name belongs to the last.
         for block in blocks.iter_mut().filter(|_| rules.feeds_otlp) {
-            (block.families).sort_by_key(|own| own.kind != FamilyKind::Counter);
+            block
+                .families
+                .sort_by_key(|family| family.kind != FamilyKind::Counter);
         }
         if rules.types_each_block {
             for (own, places) in derived.iter().zip(&places) {
@@ -128,7 +133,7 @@ impl Regrouping {
             used.sort_unstable();
             used.dedup();
             let index = |block| used.partition_point(|other| *other < block) as u16;
-            own.places = places
+            own.locations = places
                 .iter()
                 .map(|&(block, entry)| (index(block), entry))
                 .collect();
@@ -147,8 +152,10 @@ impl Regrouping {
     ) -> Option<(Vec<u32>, bool)> {
         let table = LabelTable::new(series);
         let is_large = texts.iter().map(|text| text.len()).sum::<u32>() >= self.series_min;
-        let is_far = |a: u32, b: u32| b - a > self.near;
-        if is_large && let Some(order) = table.order(series, [&is_far, &is_far], self.gain_min) {
+        let is_far = |a: u32, b: u32| b - a > self.near_distance_max;
+        if is_large
+            && let Some(order) = table.order(series, [&is_far, &is_far], self.saving_min_bytes)
+        {
             return Some((order, true));
         }
         let block_len = u32::from(self.block_len);
@@ -157,7 +164,7 @@ impl Regrouping {
         if !are_long(texts) {
             return None;
         }
-        let order = table.order(series, [&were_apart, &are_apart], LONG_GAIN_MIN)?;
+        let order = table.order(series, [&were_apart, &are_apart], LONG_SAVING_MIN_BYTES)?;
         Some((order, false))
     }
 }
@@ -195,7 +202,8 @@ fn copy_families(
 
 /// Copies the family of each series of `source` to the regrouped block that received the series.
 fn copy_types(source: &Block, places: &[(usize, u16)], blocks: &mut [Block]) {
-    let (labels, mut done) = (source.labels.get(), AHashSet::new());
+    let labels = source.labels.get();
+    let mut done = AHashSet::new();
     for (&(block, _), kept) in places.iter().zip(0..) {
         let mut own = constant_labels(&labels.bytes[labels.entry(kept).0]);
         if let Some((_, name)) = own.find(|label| label.0 == b"__name__")
@@ -204,7 +212,7 @@ fn copy_types(source: &Block, places: &[(usize, u16)], blocks: &mut [Block]) {
             let mut all = std::mem::take(&mut blocks[block].families).into_vec();
             for family in source.all_families() {
                 if name == family.name.as_bytes() {
-                    all.retain(|own| own != family);
+                    all.retain(|other_family| other_family != family);
                     all.push(family.clone());
                 } else if name.starts_with(family.name.as_bytes()) && !all.contains(family) {
                     let at = if family.kind == FamilyKind::Counter {
@@ -220,7 +228,8 @@ fn copy_types(source: &Block, places: &[(usize, u16)], blocks: &mut [Block]) {
     }
 }
 
-/// Whether the series at the second place cannot share a label with that at the first, earlier one.
+/// Given an earlier and a later position, tells whether the two series are too far apart for
+/// compression to share a label between them.
 type IsFar<'a> = &'a dyn Fn(u32, u32) -> bool;
 
 /// Series as lists of interned label ids.
@@ -235,8 +244,11 @@ struct LabelTable {
 
 impl LabelTable {
     fn new(series: &[&[u8]]) -> Self {
-        let (mut numbers, mut names) = (AHashMap::<Label<'_>, u32>::new(), AHashMap::new());
-        let (mut labels, mut lists, mut starts) = (Vec::new(), Vec::new(), vec![0]);
+        let mut numbers = AHashMap::<Label<'_>, u32>::new();
+        let mut names = AHashMap::new();
+        let mut labels = Vec::new();
+        let mut lists = Vec::new();
+        let mut starts = vec![0];
         for bytes in series {
             for (name, value) in constant_labels(bytes) {
                 lists.push(*numbers.entry((name, value)).or_insert_with(|| {
@@ -273,7 +285,8 @@ impl LabelTable {
         // Group the series by the object, such as a pod, that they describe. It is named by the
         // label that compresses worst. Objects are sorted by their first series, and series without
         // an object come last.
-        let (mut objects, mut by_label) = (Vec::<Vec<u32>>::new(), AHashMap::new());
+        let mut objects = Vec::<Vec<u32>>::new();
+        let mut by_label = AHashMap::new();
         let mut others = Vec::new();
         for number in order.drain(..) {
             let key = self.of(number).iter().copied().max_by_key(cost);

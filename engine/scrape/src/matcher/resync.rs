@@ -9,11 +9,11 @@ const PROBES_MAX: usize = 64;
 /// A bit set of the expected sample lines that were already matched. It stays empty while the body
 /// has its lines in the expected order.
 #[derive(Debug, Default)]
-pub(crate) struct Used {
+pub(crate) struct MatchedLines {
     words: Vec<u64>,
 }
 
-impl Used {
+impl MatchedLines {
     /// Empties the set and keeps its allocation.
     pub(crate) fn clear(&mut self) {
         self.words.clear();
@@ -30,7 +30,8 @@ impl Used {
         if self.words.len() < words {
             self.words.resize(words, 0);
         }
-        let (mut at, to) = (from as usize, to as usize);
+        let mut at = from as usize;
+        let to = to as usize;
         while at < to {
             let end = (at | 63).min(to - 1);
             let count = end - at + 1;
@@ -77,15 +78,16 @@ impl Used {
 /// A hash table that finds an expected sample line by the text before its value. It is built when a
 /// line of the body is neither the next expected one nor one of the few after that.
 #[derive(Debug, Default)]
-pub(crate) struct Index {
+pub(crate) struct LineIndex {
     /// For each bucket, its first line's index plus one, or zero. The length is a power of two.
     heads: Vec<u32>,
-    /// For each line, its hash and the next line of its bucket, like `heads`. Chains are built
-    /// without a branch, which matters because one new line has all lines indexed.
+    /// For each line, its hash and the next line of its bucket, encoded as in `heads`. Chains can
+    /// be built without branching, which matters because a single new line causes all lines to be
+    /// indexed.
     links: Vec<(u32, u32)>,
 }
 
-impl Index {
+impl LineIndex {
     /// Empties the index and keeps its allocation.
     pub(crate) fn clear(&mut self) {
         self.heads.clear();
@@ -103,17 +105,20 @@ impl Index {
 
     /// Indexes all sample lines of `layout`.
     pub(crate) fn build(&mut self, layout: &Layout) {
-        let mut raw = layout.len();
+        let mut line_index = layout.len();
         self.heads.clear();
-        self.heads.resize((raw as usize).next_power_of_two(), 0);
-        self.links.resize(raw as usize, (0, 0));
-        let (heads, links) = (&mut self.heads[..], &mut self.links[..]);
+        self.heads
+            .resize((line_index as usize).next_power_of_two(), 0);
+        self.links.resize(line_index as usize, (0, 0));
+        let heads = &mut self.heads[..];
+        let links = &mut self.links[..];
         for run in layout.runs.iter().rev() {
             let hashes = &run.block.hashes[run.from as usize..run.to as usize];
             for &hash in hashes.iter().rev() {
-                let next = std::mem::replace(&mut heads[hash as usize & (heads.len() - 1)], raw);
-                raw -= 1;
-                links[raw as usize] = (hash as u32, next);
+                let next =
+                    std::mem::replace(&mut heads[hash as usize & (heads.len() - 1)], line_index);
+                line_index -= 1;
+                links[line_index as usize] = (hash as u32, next);
             }
         }
     }
@@ -122,10 +127,10 @@ impl Index {
     pub(crate) fn find(&self, hash: u32, mut accept: impl FnMut(u32) -> bool) -> Option<u32> {
         let mut next = self.heads[hash as usize & (self.heads.len() - 1)];
         for _ in 0..PROBES_MAX {
-            let raw = next.checked_sub(1)?;
-            let (have, after) = self.links[raw as usize];
-            if have == hash && accept(raw) {
-                return Some(raw);
+            let line_index = next.checked_sub(1)?;
+            let (have, after) = self.links[line_index as usize];
+            if have == hash && accept(line_index) {
+                return Some(line_index);
             }
             next = after;
         }
@@ -145,7 +150,7 @@ mod tests {
             ranges in prop::collection::vec((0u32..500, 0u32..200), 0..8),
             probes in prop::collection::vec(0u32..700, 0..40),
         ) {
-            let mut used = Used::default();
+            let mut used = MatchedLines::default();
             let mut model = BTreeSet::new();
             for (from, len) in ranges {
                 if len > 0 {

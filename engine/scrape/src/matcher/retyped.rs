@@ -1,4 +1,4 @@
-//! Notices when a page adds, changes or removes the TYPE of series that it has had before.
+//! Notices when a target adds, changes or removes the TYPE of series that it already exposed.
 //!
 //! Only the line with the comments is new then. The others still match, and their blocks may keep
 //! the old type, which OTLP would send.
@@ -6,8 +6,8 @@
 use super::inherit::{name_of, stem_of};
 use super::layout::Layout;
 use super::run::TextRun;
-use super::scratch::{Segment, Source};
-use super::text_block::Fresh;
+use super::scratch::{LineSource, Segment};
+use super::text_block::NewLines;
 use ahash::AHashSet;
 use ringscrape_exposition::{self as exposition, Dialect};
 use ringscrape_wal::definition::FamilyKind;
@@ -20,19 +20,19 @@ pub(super) fn is_retyped(
     dialect: Dialect,
     old: &Layout,
     segments: &[Segment],
-    fresh: &Fresh,
+    new_lines: &NewLines,
 ) -> bool {
-    let mut matched = Vec::from_iter(segments.iter().filter_map(|own| match own.source {
-        Source::Old(from) => Some(from..from + own.len),
-        Source::New(_) => None,
+    let mut matched = Vec::from_iter(segments.iter().filter_map(|segment| match segment.source {
+        LineSource::Old(from) => Some(from..from + segment.len),
+        LineSource::New(_) => None,
     }));
-    matched.sort_unstable_by_key(|own| own.start);
-    let ends = [0].into_iter().chain(matched.iter().map(|own| own.end));
-    let starts = matched.iter().map(|own| own.start).chain([old.len()]);
+    matched.sort_unstable_by_key(|range| range.start);
+    let ends = [0].into_iter().chain(matched.iter().map(|range| range.end));
+    let starts = matched.iter().map(|range| range.start).chain([old.len()]);
     let gone = types_in(old, ends.zip(starts).map(|(from, to)| from..to));
     let mut new = Types::new();
-    for line in (0..fresh.len()).filter(|line| fresh.declared_kind(*line).is_some()) {
-        add_types(dialect, &fresh.prefix(line), &mut new);
+    for line in (0..new_lines.len()).filter(|line| new_lines.declared_kind(*line).is_some()) {
+        add_types(dialect, &new_lines.prefix(line), &mut new);
     }
     if gone == new {
         return false;
@@ -40,8 +40,9 @@ pub(super) fn is_retyped(
     let kept = types_in(old, matched.iter().cloned());
     let changed = gone
         .symmetric_difference(&new)
-        .filter(|own| !kept.contains(*own));
-    let (mut names, mut stems) = (AHashSet::new(), AHashSet::new());
+        .filter(|declared| !kept.contains(*declared));
+    let mut names = AHashSet::new();
+    let mut stems = AHashSet::new();
     for (name, kind) in changed {
         names.insert(&**name);
         stems.extend((*kind != FamilyKind::Gauge).then_some(&**name));
@@ -53,7 +54,7 @@ pub(super) fn is_retyped(
         let is_part = stem_of(&name).is_some_and(|stem| stems.contains(stem));
         names.contains(&*name) || is_part && !declared.contains(&*name)
     };
-    let has_series = |(run, entry): &(&TextRun, u32)| run.derived.kept(*entry).is_some();
+    let has_series = |(run, entry): &(&TextRun, u32)| run.derived.kept_index(*entry).is_some();
     !names.is_empty()
         && lines(old, matched.into_iter())
             .filter(has_series)
@@ -65,7 +66,7 @@ fn lines(
     layout: &Layout,
     ranges: impl Iterator<Item = Range<u32>>,
 ) -> impl Iterator<Item = (&TextRun, u32)> {
-    ranges.filter(|own| !own.is_empty()).flat_map(|range| {
+    ranges.filter(|range| !range.is_empty()).flat_map(|range| {
         let (first, entry) = layout.locate(range.start);
         let runs = layout.runs[first..].iter().enumerate();
         let all = runs.flat_map(move |(index, run)| {
@@ -77,7 +78,8 @@ fn lines(
 }
 
 fn types_in(layout: &Layout, ranges: impl Iterator<Item = Range<u32>>) -> Types {
-    let (mut types, mut prefix) = (Types::new(), Vec::new());
+    let mut types = Types::new();
+    let mut prefix = Vec::new();
     for (run, entry) in lines(layout, ranges) {
         if run.block.kinds[entry as usize].declared.is_some() {
             prefix.clear();

@@ -7,7 +7,8 @@ use ringscrape_wal::definition::next_id;
 use std::ops::Deref;
 use std::rc::Rc;
 
-/// How many runs, or blocks, any body may have besides those that its size allows.
+/// Slack in the fragmentation check: a body may have this many runs or blocks more than its size
+/// justifies.
 const RUNS_SPARE: usize = 64;
 /// A body is rebuilt if its blocks have on average fewer of its lines than this, because a block
 /// takes as much memory as that many lines.
@@ -47,7 +48,7 @@ impl Deref for TextRun {
 /// Loads the lines of a body's runs into the CPU's cache before they are matched.
 #[derive(Debug, Default)]
 pub(super) struct Prefetcher {
-    /// The blocks of the runs before this index have been asked for.
+    /// The blocks of the runs before this index have been prefetched.
     end: usize,
 }
 
@@ -56,11 +57,14 @@ impl Prefetcher {
     #[inline]
     pub(super) fn enter(&mut self, runs: &[TextRun], index: usize) {
         if index >= self.end {
-            // Lines are behind four pointers. In short loops the CPU follows many at once.
+            // Reaching a line takes four pointer dereferences. One short loop per level lets the
+            // CPU overlap the cache misses.
             self.end = runs.len().min(index + PREFETCH_RUNS);
             let ahead = &runs[index..self.end];
             ahead.iter().for_each(|run| prefetch(&*run.block));
-            (ahead.iter()).for_each(|run| run.block.prefetch_start(run.from));
+            ahead
+                .iter()
+                .for_each(|run| run.block.prefetch_start(run.from));
         }
         if let Some(next) = runs.get(index + 1) {
             next.block.prefetch_lines(next.from, next.to);
@@ -75,20 +79,23 @@ pub(super) fn is_scattered(runs: &[TextRun], len: u32) -> bool {
 
 /// Whether the series of a run were sorted by object (see `regroup`).
 pub(super) fn is_regrouped(runs: &[TextRun]) -> bool {
-    runs.iter().any(|run| !run.derived.places.is_empty())
+    runs.iter().any(|run| !run.derived.locations.is_empty())
 }
 
 /// Whether the `len` lines of `runs` should be copied to new blocks.
 pub(crate) fn is_fragmented(runs: &[TextRun], len: u32) -> bool {
-    let (pass, mut blocks, mut held) = (Some(next_id()), 0, 0);
+    let pass = Some(next_id());
+    let mut blocks = 0;
+    let mut held = 0;
     for run in runs {
-        if run.block.taken.replace(pass) != pass {
+        if run.block.last_pass.replace(pass) != pass {
             blocks += 1;
             held += run.block.len() as usize;
         }
     }
     held > LINES_SPARE + 2 * len as usize
         || blocks > RUNS_SPARE + len as usize / BLOCK_LINES_MIN
-        // Only lines that are new together can be sorted by object. Small bodies do without that.
+        // Only lines that are relabelled together can be sorted by object, so a large scattered
+        // body is rebuilt. Small bodies are not.
         || (is_scattered(runs, len) && runs.iter().any(|run| run.derived.is_rarely_read))
 }

@@ -40,7 +40,7 @@ impl SeriesHasher {
     /// The hash of the series with the index `kept`.
     #[inline]
     pub(super) fn hash(&self, derived: &DerivedBlock, kept: u32) -> u32 {
-        let own = derived.ids[kept as usize];
+        let own = derived.label_hashes[kept as usize];
         if self.labels.is_empty() {
             return own;
         }
@@ -55,12 +55,14 @@ impl SeriesHasher {
     pub(super) fn of_lines<'a>(
         &self,
         derived: &'a DerivedBlock,
-        (from, to): (u32, u32),
+        from: u32,
+        to: u32,
         buffer: &'a mut Vec<u32>,
     ) -> &'a [u32] {
-        let (from, to) = (derived.kept_before(from), derived.kept_before(to));
+        let from = derived.kept_before(from);
+        let to = derived.kept_before(to);
         if self.labels.is_empty() {
-            return &derived.ids[from as usize..to as usize];
+            return &derived.label_hashes[from as usize..to as usize];
         }
         buffer.clear();
         buffer.extend((from..to).map(|kept| self.hash(derived, kept)));

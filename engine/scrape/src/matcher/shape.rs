@@ -1,26 +1,27 @@
-//! Defines `Shape`: a target's label names, and the label values that relabelling rules can read.
-//! Targets with the same `Shape` share their relabelled series.
+//! Defines `TargetShape`: a target's label names, and the label values that relabelling rules can
+//! read. Targets with the same `TargetShape` share their relabelled series.
 
 use ringscrape_model::labels::Value;
 use ringscrape_model::settings::ScrapeRules;
 use ringscrape_wal::definition::Target;
 
 /// The sorted names of a target's labels, with the values of those that a relabelling rule can
-/// read. Targets with the same `Shape` share their relabelled series and their cached lines
+/// read. Targets with the same `TargetShape` share their relabelled series and their cached lines
 /// (`Layout`).
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
-pub(crate) struct Shape {
-    /// The labels, sorted by name. Their values are placeholders. A placeholder stands for the name
-    /// too, so a label that an option renames has its text.
+pub(crate) struct TargetShape {
+    /// The labels, sorted by name, with placeholders as values. A placeholder stands for both name
+    /// and value, so a label that an option renames has its literal value instead.
     pub(crate) labels: Box<[(Box<str>, Value)]>,
     /// The index and value of each label that a rule can read.
-    read: Box<[(u16, Box<str>)]>,
+    read_by_rules: Box<[(u16, Box<str>)]>,
 }
 
-impl Shape {
+impl TargetShape {
     /// The shape of `target` under `rules`.
     pub(crate) fn of(target: &Target, rules: &ScrapeRules) -> Self {
-        let (relabel, options) = (&rules.metric_relabel_configs, &rules.options().series);
+        let relabel = &rules.metric_relabel_configs;
+        let options = &rules.options().series;
         let labels = target
             .series_labels()
             .iter()
@@ -36,7 +37,7 @@ impl Shape {
         let read = read.filter(|(_, (name, _))| relabel.reads(name));
         Self {
             labels: labels.collect(),
-            read: read
+            read_by_rules: read
                 .map(|(index, label)| (index, label.1.clone()))
                 .collect(),
         }
@@ -47,13 +48,13 @@ impl Shape {
     pub(super) fn without_values(&self) -> Self {
         Self {
             labels: self.labels.clone(),
-            read: Box::default(),
+            read_by_rules: Box::default(),
         }
     }
 
     /// The index, name and value of each label that a rule can read.
-    pub(super) fn read(&self) -> impl Iterator<Item = (u16, &str, &str)> + Clone {
-        let read = self.read.iter();
+    pub(super) fn read_by_rules(&self) -> impl Iterator<Item = (u16, &str, &str)> + Clone {
+        let read = self.read_by_rules.iter();
         read.map(|(index, value)| (*index, &*self.labels[usize::from(*index)].0, &**value))
     }
 

@@ -5,7 +5,7 @@ use super::RC_BYTES;
 use super::families::family_bytes;
 use super::run::is_regrouped;
 use super::tables::{LARGE_SERIES_MIN, RECENT_MAX, Tables};
-use super::usage::Verdict;
+use super::usage::CompactionVerdict;
 use super::{Layout, Scratch, TextRun};
 use ringscrape_wal::definition::{Block, Family, Id, Prefer, StoredLabels};
 use std::collections::hash_map::Entry;
@@ -15,10 +15,11 @@ use std::sync::Arc;
 /// After each scrape, at least this many lines are compacted, if that many are waiting for
 /// compaction.
 const LINES_PER_STEP: usize = 256;
-/// More new lines than this in an otherwise known body may be those of a new version, which other
-/// targets will share. Compressed labels stay so, and large blocks of them are sent in another way.
-const OWN_LINES_MAX: u32 = 255;
-/// The mean length of a layout's runs from which on it is taken to stay the same.
+/// If a known body gains more new lines than this, they may come from a new version of the exporter
+/// that other targets will soon share, so they are not compacted early. Compressing labels cannot
+/// be undone, and changes how large blocks are sent.
+const UNIQUE_LINES_MAX: u32 = 255;
+/// A layout whose runs are on average at least this long is assumed to be stable.
 const STABLE_RUN_LEN: usize = 16;
 
 /// Memory use in bytes by purpose, excluding allocator overhead.
@@ -28,7 +29,7 @@ pub struct MemoryUse {
     pub text_bytes: usize,
     /// Hashes of lines whose text was dropped, and the data needed to rebuild that text.
     pub hashed_bytes: usize,
-    /// Labels after relabelling. The write-ahead log refers to the same memory.
+    /// Labels after relabelling. The WAL refers to the same memory.
     pub derived_bytes: usize,
     /// The layouts: each body's list of line ranges in text blocks.
     pub layout_bytes: usize,
@@ -45,7 +46,7 @@ pub struct MemoryUse {
 }
 
 impl Tables {
-    /// Drops the blocks and layouts that no target uses any more. The log keeps its own references.
+    /// Drops the blocks and layouts that no target uses any more. The WAL keeps its own references.
     ///
     /// Blocks that few or no targets have shared since the last call are queued for compaction
     /// during the next scrapes: hashes replace their text, and their labels are compressed. Those
@@ -84,24 +85,31 @@ impl Tables {
         }
         for layout in self.layouts.values().flatten() {
             for run in &layout.runs {
-                let lens = (run.block.len(), layout.len());
-                match run.block.usage.take(lens) {
-                    Verdict::Compact if run.block.may_drop_text() => {
+                match run.block.usage.take_verdict(run.block.len(), layout.len()) {
+                    CompactionVerdict::Compact if run.block.may_drop_text() => {
                         self.texts_to_drop.push(Rc::downgrade(&run.pair));
                     }
-                    Verdict::Restore => drop(run.block.lines()),
+                    CompactionVerdict::Restore => drop(run.block.lines()),
                     _ if run.block.keeps_old_labels() => {
                         self.texts_to_drop.push(Rc::downgrade(&run.pair));
                     }
-                    Verdict::Compact | Verdict::Leave => {}
+                    CompactionVerdict::Compact | CompactionVerdict::Leave => {}
                 }
-                if run.derived.usage.take(lens) == Verdict::Compact {
-                    self.labels_to_compress
-                        .push((Rc::downgrade(&run.pair), prefer(layout, run)));
+                if run
+                    .derived
+                    .usage
+                    .take_verdict(run.block.len(), layout.len())
+                    == CompactionVerdict::Compact
+                {
+                    self.labels_to_compress.push((
+                        Rc::downgrade(&run.pair),
+                        compression_preference(layout, run),
+                    ));
                 }
             }
         }
-        // Only now, because the index takes a block without text for one that nobody shares.
+        // Sweep the index after text has been restored, because it treats a block without text as
+        // unshared.
         self.index.sweep();
     }
 
@@ -126,8 +134,9 @@ impl Tables {
     /// shares it. Waiting for the periodic `sweep` would keep the text of all targets in memory at
     /// once, and leave a fragmented heap.
     ///
-    /// A few lines that the blocks of other targets lack are likely this host's own, and do not
-    /// wait either. Those blocks have ids up to `before`.
+    /// If only a few lines are missing from the blocks of other targets, they are probably specific
+    /// to this host and are compacted at once too. The blocks of other targets have IDs up to
+    /// `before`.
     pub(crate) fn compact_early(&mut self, layout: &Layout, before: Id) {
         // Series that were sorted by object have ids that no other target has.
         let is_large = layout.len() >= LARGE_SERIES_MIN || is_regrouped(&layout.runs);
@@ -151,7 +160,7 @@ impl Tables {
             // No other layout shares the text block if it and its pair have two references each:
             // one from these tables, and one from the pair or from `run`.
             if is_large || Rc::strong_count(&run.block) + Rc::strong_count(&run.pair) == 4 {
-                self.compact_soon(layout, run);
+                self.queue_compaction(layout, run);
             }
         }
     }
@@ -174,24 +183,26 @@ impl Tables {
         for run in &new.runs {
             if run.block.id > newest {
                 newest = run.block.id;
-                self.compact_soon(new, run);
+                self.queue_compaction(new, run);
             }
         }
     }
 
-    fn compact_soon(&mut self, layout: &Layout, run: &TextRun) {
+    fn queue_compaction(&mut self, layout: &Layout, run: &TextRun) {
         self.texts_to_drop.push(Rc::downgrade(&run.pair));
-        self.labels_to_compress
-            .push((Rc::downgrade(&run.pair), prefer(layout, run)));
+        self.labels_to_compress.push((
+            Rc::downgrade(&run.pair),
+            compression_preference(layout, run),
+        ));
     }
 
-    /// Frees the spare buffers, which have the size that the largest body needed. Returns the bytes
-    /// of those for new lines, which are not taken again at once.
+    /// Frees the spare buffers, which have grown to the size that the largest body needed. Returns
+    /// only the bytes of the buffers for new lines, because the others are soon allocated again.
     #[doc(hidden)]
     pub fn free_scratch(&mut self) -> usize {
         self.scratch
             .drain(..)
-            .map(|mut one| one.free_fresh(0))
+            .map(|mut scratch| scratch.free_new_lines(0))
             .sum()
     }
 
@@ -208,7 +219,7 @@ impl Tables {
     /// Compacts some of the queued blocks, in proportion to the number of lines just `scraped`,
     /// which spreads the work over a scrape interval. Line text is dropped before labels are
     /// compressed, because dropping it needs to read the labels.
-    pub(super) fn compact_some(&mut self, scraped: usize) {
+    pub(super) fn compact_queued(&mut self, scraped: usize) {
         let mut left = 2 * scraped + LINES_PER_STEP;
         while left > 0
             && let Some(pair) = self.texts_to_drop.pop()
@@ -219,7 +230,7 @@ impl Tables {
             }
         }
         while left > 0
-            && let Some((pair, prefer)) = self.labels_to_compress.pop()
+            && let Some((pair, compression_preference)) = self.labels_to_compress.pop()
         {
             let Some(pair) = pair.upgrade() else {
                 continue;
@@ -227,7 +238,7 @@ impl Tables {
             for block in &pair.derived.blocks {
                 let form = || (block.labels.is_compressed(), block.labels.table().is_some());
                 let before = form();
-                let freed = block.labels.compress(prefer);
+                let freed = block.labels.compress(compression_preference);
                 if form() != before {
                     self.bytes_freed += freed;
                     left = left.saturating_sub(block.labels.count() as usize);
@@ -248,7 +259,7 @@ impl Tables {
             for run in &layout.runs {
                 run.block.drop_any_text(&run.derived, &mut self.syntaxes);
                 for block in &run.derived.blocks {
-                    block.labels.compress(prefer(layout, run));
+                    block.labels.compress(compression_preference(layout, run));
                 }
             }
         }
@@ -269,12 +280,12 @@ impl Tables {
         memory.hashed_bytes += self.syntaxes.memory_bytes();
         memory.hashed_bytes += self.kinds.memory_bytes(|all| RC_BYTES + size_of_val(all));
         for store in self.stores.values() {
-            store.each(|pair| {
+            store.for_each(|pair| {
                 let derived = &pair.derived;
                 memory.derived_blocks += 1;
                 memory.derived_bytes += RC_BYTES + size_of_val(pair) + derived.memory_bytes();
                 for block in &derived.blocks {
-                    if derived.places.is_empty() || regrouped.insert(block.id) {
+                    if derived.locations.is_empty() || regrouped.insert(block.id) {
                         memory.derived_bytes += block_bytes(block);
                     }
                 }
@@ -293,10 +304,10 @@ impl Tables {
     }
 }
 
-/// Remote write records the series of a body that stays the same, and then does not read their
-/// labels. Short runs tell that it changes, and only its part that `regroup` has sorted is likely
-/// to stay.
-fn prefer(layout: &Layout, run: &TextRun) -> Prefer {
+/// Chooses whether compressing a run's labels favours size or reading speed. Remote write caches
+/// the encoded series of a stable body and then does not read their labels. Short runs indicate a
+/// changing body, of which only the part that `regroup` has sorted is likely to be stable.
+fn compression_preference(layout: &Layout, run: &TextRun) -> Prefer {
     match !run.derived.is_rarely_read && layout.runs.len() * STABLE_RUN_LEN > layout.len() as usize
     {
         true => Prefer::Speed,
@@ -305,7 +316,7 @@ fn prefer(layout: &Layout, run: &TextRun) -> Prefer {
 }
 
 fn has_few_new_lines(layout: &Layout, before: Id) -> bool {
-    lines_where(layout, |run| run.block.id > before) <= OWN_LINES_MAX.min(layout.len() / 2)
+    lines_where(layout, |run| run.block.id > before) <= UNIQUE_LINES_MAX.min(layout.len() / 2)
 }
 
 fn lines_where(layout: &Layout, is: impl Fn(&TextRun) -> bool) -> u32 {

@@ -78,7 +78,8 @@ impl BlockBuilder {
     /// Adds series `index` of another block.
     pub(super) fn push_from(&mut self, labels: &BlockLabels, index: u32) {
         let (range, holes) = labels.entry(index);
-        let (from, to) = (range.start as u32, self.bytes.len() as u32);
+        let from = range.start as u32;
+        let to = self.bytes.len() as u32;
         self.holes.extend(holes.iter().map(|hole| Hole {
             offset: hole.offset - from + to,
             ..*hole
@@ -174,7 +175,8 @@ pub(crate) fn write_template(
 pub(crate) fn labels_of(block: &Block, index: u32, target: &Target) -> Option<Labels> {
     let mut bytes = Vec::new();
     write_identity(block, index, Some(target), &mut bytes);
-    let (mut rest, mut pairs) = (&bytes[..], Vec::new());
+    let mut rest = &bytes[..];
+    let mut pairs = Vec::new();
     while !rest.is_empty() {
         let (name, value) = read_label(&mut rest)?;
         pairs.push((str::from_utf8(name).ok()?, str::from_utf8(value).ok()?));
@@ -264,7 +266,8 @@ mod tests {
             Labels::from_pairs([("__name__", "up"), ("instance", "a:1"), ("z", &long)])
         );
         assert_eq!(labels_of(&block, 1, &target).unwrap().get("job"), "j");
-        let (mut open, mut closed) = (Vec::new(), Vec::new());
+        let mut open = Vec::new();
+        let mut closed = Vec::new();
         write_identity(&block, 1, None, &mut open);
         write_identity(&block, 1, Some(&target), &mut closed);
         assert!(open.len() < closed.len());

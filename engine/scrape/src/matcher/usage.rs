@@ -3,19 +3,19 @@
 
 use std::cell::Cell;
 
-/// A block that fewer targets use is compacted. With its text and plain labels it takes five times
-/// the memory, and so few scrapes do not keep those in the CPU's cache.
+/// A block is compacted if fewer targets than this use it. Uncompacted it takes five times the
+/// memory, and so few scrapes would not keep it in the CPU's cache anyway.
 const TARGETS_MIN: u32 = 16;
 /// A block that more targets use is still compacted if their common body has at least this many
 /// series for each of these targets.
 const SERIES_PER_TARGET_MIN: u32 = 5_000;
 
-/// What should become of a block.
+/// Whether a block should be compacted, restored or left as it is.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Verdict {
+pub(super) enum CompactionVerdict {
     Compact,
     Leave,
-    /// It should have its text, which is faster to compare.
+    /// The block should get its text back, which is faster to compare than hashes.
     Restore,
 }
 
@@ -38,10 +38,10 @@ impl Usage {
     /// Finishes counting for this call of `Tables::sweep`. Further calls in the same sweep return
     /// `Leave`. A block is compacted once it was rare in two sweeps in a row, and restored only
     /// with twice the targets, so that it does not go back and forth.
-    pub(super) fn take(&self, (block_len, layout_len): (u32, u32)) -> Verdict {
+    pub(super) fn take_verdict(&self, block_len: u32, layout_len: u32) -> CompactionVerdict {
         let lines = self.lines.take();
         if lines == 0 {
-            return Verdict::Leave;
+            return CompactionVerdict::Leave;
         }
         // A target that exposes half of the lines counts as half a target.
         let targets = lines / block_len;
@@ -49,9 +49,9 @@ impl Usage {
         let is_rare = targets < needed;
         self.was_common.set(targets >= 2 * needed);
         match self.was_rare.replace(is_rare) {
-            true if is_rare => Verdict::Compact,
-            _ if self.was_common() => Verdict::Restore,
-            _ => Verdict::Leave,
+            true if is_rare => CompactionVerdict::Compact,
+            _ if self.was_common() => CompactionVerdict::Restore,
+            _ => CompactionVerdict::Leave,
         }
     }
 

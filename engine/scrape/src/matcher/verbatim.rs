@@ -20,7 +20,7 @@ thread_local! {
     static DECOMPRESSOR: RefCell<Decompressor<'static>> = RefCell::default();
 }
 
-/// Some lines of a block, each from its name to its value.
+/// The lines of a block that are stored as text, each from its metric name up to its value.
 #[derive(Debug, PartialEq, Eq, Hash)]
 pub(super) struct Verbatim {
     lines: Box<[Line]>,
@@ -37,13 +37,13 @@ struct Line {
     series_len: u32,
 }
 
-/// Whole lines.
+/// A group of whole lines that is compressed as a unit.
 #[derive(Debug, PartialEq, Eq, Hash)]
 struct Chunk {
     /// The range in the text of all lines.
     start: u32,
     end: u32,
-    /// Compressed if they are fewer than the range has.
+    /// The text, which is compressed if it is shorter than `start..end`.
     bytes: Rc<[u8]>,
 }
 
@@ -84,7 +84,9 @@ impl VerbatimBuilder {
     fn end_chunk(&mut self) {
         let compressed = Some(&self.text)
             .filter(|text| text.len() >= COMPRESSED_BYTES_MIN)
-            .and_then(|text| COMPRESSOR.with_borrow_mut(|own| own.as_mut()?.compress(text).ok()))
+            .and_then(|text| {
+                COMPRESSOR.with_borrow_mut(|compressor| compressor.as_mut()?.compress(text).ok())
+            })
             .filter(|bytes| bytes.len() < self.text.len());
         self.chunks.push(Chunk {
             start: self.end - self.text.len() as u32,

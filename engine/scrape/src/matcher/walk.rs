@@ -13,9 +13,9 @@ pub(crate) use error::BodyError;
 
 use super::layout::Layout;
 use super::run::Prefetcher;
-use super::scratch::{Scratch, Segment, Source};
-use super::tables::Recent;
-use super::text_block::{Form, PREFIX_BYTES_MAX, prefix_hash};
+use super::scratch::{LineSource, Scratch, Segment};
+use super::tables::RecentLayouts;
+use super::text_block::{MatchMode, PREFIX_BYTES_MAX, prefix_hash};
 use ahash::RandomState;
 use error::newlines;
 use ringscrape_exposition::{self as exposition, Dialect, Next, ParseError, Piece};
@@ -27,49 +27,49 @@ const LOOK_AHEAD: u32 = 32;
 /// expected lines has been built.
 const LOOK_AHEAD_INDEXED: u32 = 4;
 
-type Parsed = Result<(), ParseError>;
+type ParseResult = Result<(), ParseError>;
 
 /// Matches one body against the lines that it is expected to have (a `Layout`).
 #[derive(Debug)]
 pub(crate) struct Matcher {
     pub(super) dialect: Dialect,
     /// The lines that the body is expected to have.
-    pub(crate) expect: Option<Rc<Layout>>,
+    pub(crate) expected: Option<Rc<Layout>>,
     /// The cached lines of other targets, one of which may expose the same lines as this body.
-    pub(super) guesses: Option<Recent>,
+    pub(super) guesses: Option<RecentLayouts>,
     /// Whether the expected lines were guessed from another target, rather than taken from this
     /// target's previous scrape.
-    pub(crate) guessed: bool,
+    pub(crate) is_guessed: bool,
     /// The position of the next expected line: `run` is the index of a range of lines in `expect`,
     /// and `entry` is the line's index in the text block of that range.
     pub(super) run: usize,
     pub(super) entry: u32,
     prefetcher: Prefetcher,
     /// The index in `expect` of the line at which the current stretch of matched lines begins.
-    open: u32,
+    segment_start: u32,
     /// Whether matching has jumped backwards, so that expected lines ahead may already have been
     /// matched.
     has_jumped_back: bool,
-    ended: bool,
+    has_ended: bool,
     pub(super) hasher: RandomState,
     /// Bytes of the body so far.
-    pub(crate) consumed: u64,
+    pub(crate) consumed_bytes: u64,
     /// The number of sample lines that were found where they were expected.
-    pub(crate) matched: u32,
+    pub(crate) matched_count: u32,
     /// The number of sample lines that the parser read.
-    pub(crate) parsed: u32,
+    pub(crate) parsed_count: u32,
     pub(crate) scratch: Scratch,
 }
 
 /// The result of comparing the input with the expected line.
-enum Found {
+enum PrefixMatch {
     /// The input starts with the expected text before the value, which has this length.
     Prefix(usize),
     NeedMore,
     Differs,
 }
 
-enum Stop {
+enum StopReason {
     NeedMore,
     Differs,
     End,
@@ -81,30 +81,30 @@ impl Matcher {
     pub(crate) fn new(
         mut scratch: Scratch,
         hasher: RandomState,
-        expect: Option<Rc<Layout>>,
+        expected: Option<Rc<Layout>>,
         dialect: Dialect,
     ) -> Self {
         scratch.clear();
-        let expect = expect.filter(|layout| layout.dialect == dialect);
-        if let Some(layout) = &expect {
+        let expected = expected.filter(|layout| layout.dialect == dialect);
+        if let Some(layout) = &expected {
             scratch.values.reserve(layout.len() as usize);
         }
-        let (run, entry) = expect.as_ref().map_or((0, 0), |layout| layout.locate(0));
+        let (run, entry) = expected.as_ref().map_or((0, 0), |layout| layout.locate(0));
         Self {
             dialect,
-            expect,
+            expected,
             guesses: None,
-            guessed: false,
+            is_guessed: false,
             run,
             entry,
             prefetcher: Prefetcher::default(),
-            open: 0,
+            segment_start: 0,
             has_jumped_back: false,
-            ended: false,
+            has_ended: false,
             hasher,
-            consumed: 0,
-            matched: 0,
-            parsed: 0,
+            consumed_bytes: 0,
+            matched_count: 0,
+            parsed_count: 0,
             scratch,
         }
     }
@@ -115,8 +115,8 @@ impl Matcher {
     }
 
     /// Whether the whole body was read.
-    pub(crate) fn ended(&self) -> bool {
-        self.ended
+    pub(crate) fn has_ended(&self) -> bool {
+        self.has_ended
     }
 
     /// Reads whole sample lines, each with its comments, from the start of `window` and returns the
@@ -131,49 +131,50 @@ impl Matcher {
         Ok(pos)
     }
 
-    /// Like `feed`, but tells where it stopped after an error too. It can go on with other text.
-    pub(crate) fn feed_valid(&mut self, window: &[u8], last: bool) -> (usize, Parsed) {
-        if self.consumed == 0 && window.is_empty() && last {
+    /// Like `feed`, but also returns the bytes consumed after an error, so that the caller can
+    /// continue with repaired text.
+    pub(crate) fn feed_valid(&mut self, window: &[u8], last: bool) -> (usize, ParseResult) {
+        if self.consumed_bytes == 0 && window.is_empty() && last {
             // An empty body is a successful scrape without samples, even in a format that requires
             // `# EOF`.
-            self.ended = true;
+            self.has_ended = true;
         }
-        if self.ended {
-            self.consumed += window.len() as u64;
+        if self.has_ended {
+            self.consumed_bytes += window.len() as u64;
             return (window.len(), Ok(()));
         }
         if let Some(guesses) = self.guesses.take() {
-            self.choose(&guesses, window);
+            self.choose_guess(&guesses, window);
         }
-        let expect = self.expect.take();
+        let expected = self.expected.take();
         let mut pos = 0;
-        let result = self.read(expect.as_deref(), window, &mut pos, last);
-        self.expect = expect;
-        if self.ended {
-            self.close();
+        let result = self.read(expected.as_deref(), window, &mut pos, last);
+        self.expected = expected;
+        if self.has_ended {
+            self.close_segment();
             pos = window.len();
         }
-        self.consumed += pos as u64;
+        self.consumed_bytes += pos as u64;
         (pos, result)
     }
 
     fn read(
         &mut self,
-        expect: Option<&Layout>,
+        expected: Option<&Layout>,
         window: &[u8],
         pos: &mut usize,
         last: bool,
     ) -> Result<(), ParseError> {
         loop {
-            let stop = match expect {
+            let stop = match expected {
                 Some(layout) => self.follow(layout, window, pos, last),
-                None => Stop::Differs,
+                None => StopReason::Differs,
             };
             match stop {
-                Stop::NeedMore => return Ok(()),
-                Stop::Differs => {
-                    if let Some(layout) = expect {
-                        self.close_at(layout.raw(self.run, self.entry));
+                StopReason::NeedMore => return Ok(()),
+                StopReason::Differs => {
+                    if let Some(layout) = expected {
+                        self.close_segment_at(layout.line_index(self.run, self.entry));
                         if self.look_ahead(layout, &window[*pos..]) {
                             continue;
                         }
@@ -181,19 +182,19 @@ impl Matcher {
                     match exposition::next_piece(self.dialect, &window[*pos..], last)? {
                         Next::NeedMore => return Ok(()),
                         Next::Sample(piece) => {
-                            self.take(expect, &piece)?;
+                            self.record_parsed(expected, &piece)?;
                             *pos += piece.len;
                         }
                         Next::End { tail } => {
                             self.scratch.tail.extend_from_slice(tail);
-                            self.ended = true;
+                            self.has_ended = true;
                             return Ok(());
                         }
                     }
                 }
-                Stop::End => {
+                StopReason::End => {
                     self.scratch.tail.extend_from_slice(&window[*pos..]);
-                    self.ended = true;
+                    self.has_ended = true;
                     return Ok(());
                 }
             }
@@ -201,20 +202,34 @@ impl Matcher {
     }
 
     /// Matches lines and reads their values for as long as the body follows the layout.
-    fn follow(&mut self, layout: &Layout, window: &[u8], pos: &mut usize, last: bool) -> Stop {
+    fn follow(
+        &mut self,
+        layout: &Layout,
+        window: &[u8],
+        pos: &mut usize,
+        last: bool,
+    ) -> StopReason {
         loop {
             let Some(run) = layout.runs.get(self.run) else {
                 let tail = layout.tail.as_deref().filter(|_| last);
                 let at_end = tail.is_some_and(|tail| *tail == window[*pos..]);
-                return if at_end { Stop::End } else { Stop::Differs };
+                return if at_end {
+                    StopReason::End
+                } else {
+                    StopReason::Differs
+                };
             };
             let mut limit = run.to;
             if self.has_jumped_back {
-                let raw = layout.raw(self.run, self.entry);
-                let free = self.scratch.used.free_from(raw);
+                let line_index = layout.line_index(self.run, self.entry);
+                let free = self.scratch.matched_lines.free_from(line_index);
                 if free == 0 {
-                    self.close_at(raw);
-                    let next = self.scratch.used.next_free(raw).unwrap_or(layout.len());
+                    self.close_segment_at(line_index);
+                    let next = self
+                        .scratch
+                        .matched_lines
+                        .next_free(line_index)
+                        .unwrap_or(layout.len());
                     self.jump(layout, next);
                     continue;
                 }
@@ -224,40 +239,41 @@ impl Matcher {
                 self.prefetcher.enter(&layout.runs, self.run);
             }
             let block = &*run.block;
-            let (entry, at) = (self.entry, *pos);
-            let (entry, at, stop) = match block.form() {
-                Form::Text(lines) => {
+            let entry = self.entry;
+            let at = *pos;
+            let (entry, at, stop) = match block.match_mode() {
+                MatchMode::Text(lines) => {
                     let values = &mut self.scratch.values;
-                    let (entry, at) = lines.follow_plain(entry..limit, window, at, values);
+                    let (entry, at) = lines.match_plain_lines(entry..limit, window, at, values);
                     let mut start = lines.start(entry);
-                    self.follow_block((entry, limit, at), window, last, |entry, rest| {
+                    self.follow_block(entry, limit, at, window, last, |entry, rest| {
                         let end = lines.ends[entry as usize] as usize;
                         let want = &lines.text[start..end];
                         start = end;
                         match rest.starts_with(want) {
-                            true => Found::Prefix(want.len()),
-                            false if !last && want.starts_with(rest) => Found::NeedMore,
-                            false => Found::Differs,
+                            true => PrefixMatch::Prefix(want.len()),
+                            false if !last && want.starts_with(rest) => PrefixMatch::NeedMore,
+                            false => PrefixMatch::Differs,
                         }
                     })
                 }
-                Form::Hashed(hashed) => {
+                MatchMode::Hashed(hashed) => {
                     let hasher = self.hasher.clone();
-                    self.follow_block((entry, limit, at), window, last, |entry, rest| {
-                        let len = usize::from(hashed.lens[entry as usize]);
+                    self.follow_block(entry, limit, at, window, last, |entry, rest| {
+                        let len = usize::from(hashed.prefix_lens[entry as usize]);
                         match rest.get(..len) {
                             Some(prefix)
                                 if prefix_hash(&hasher, prefix) == block.hashes[entry as usize] =>
                             {
-                                Found::Prefix(len)
+                                PrefixMatch::Prefix(len)
                             }
-                            None if !last => Found::NeedMore,
-                            _ => Found::Differs,
+                            None if !last => PrefixMatch::NeedMore,
+                            _ => PrefixMatch::Differs,
                         }
                     })
                 }
             };
-            self.matched += entry - self.entry;
+            self.matched_count += entry - self.entry;
             self.entry = entry;
             *pos = at;
             if let Some(stop) = stop {
@@ -275,19 +291,21 @@ impl Matcher {
     #[inline(always)]
     fn follow_block(
         &mut self,
-        (mut entry, limit, mut at): (u32, u32, usize),
+        mut entry: u32,
+        limit: u32,
+        mut at: usize,
         window: &[u8],
         last: bool,
-        mut find: impl FnMut(u32, &[u8]) -> Found,
-    ) -> (u32, usize, Option<Stop>) {
+        mut find: impl FnMut(u32, &[u8]) -> PrefixMatch,
+    ) -> (u32, usize, Option<StopReason>) {
         // After a line with a timestamp, the next is likely to have one too.
         let mut is_stamped = false;
         while entry < limit {
             let rest = &window[at..];
             let len = match find(entry, rest) {
-                Found::Prefix(len) => len,
-                Found::NeedMore => return (entry, at, Some(Stop::NeedMore)),
-                Found::Differs => return (entry, at, Some(Stop::Differs)),
+                PrefixMatch::Prefix(len) => len,
+                PrefixMatch::NeedMore => return (entry, at, Some(StopReason::NeedMore)),
+                PrefixMatch::Differs => return (entry, at, Some(StopReason::Differs)),
             };
             if !is_stamped && let Some((value, used)) = exposition::plain_value(window, at + len) {
                 self.scratch.values.push(value);
@@ -296,13 +314,13 @@ impl Matcher {
                 match exposition::value_line(self.dialect, &rest[len..], last) {
                     Ok(Some(line)) => {
                         is_stamped = line.timestamp_ms.is_some();
-                        self.scratch.note(line.timestamp_ms, line.exemplar);
+                        self.scratch.push_extras(line.timestamp_ms, line.exemplar);
                         self.scratch.values.push(line.value);
                         at += len + line.len;
                     }
-                    Ok(None) => return (entry, at, Some(Stop::NeedMore)),
+                    Ok(None) => return (entry, at, Some(StopReason::NeedMore)),
                     // Fall back to the full parser, which reports the error if there is one.
-                    Err(_) => return (entry, at, Some(Stop::Differs)),
+                    Err(_) => return (entry, at, Some(StopReason::Differs)),
                 }
             }
             entry += 1;
@@ -313,7 +331,8 @@ impl Matcher {
     /// Searches the next few expected lines for one that `rest` starts with, and jumps to it if
     /// found.
     fn look_ahead(&mut self, layout: &Layout, rest: &[u8]) -> bool {
-        let (mut run, mut entry) = (self.run, self.entry);
+        let mut run = self.run;
+        let mut entry = self.entry;
         // Compare fewer lines once the hash index of the expected lines exists, because a look-up
         // in it is cheaper than many comparisons.
         let entries = match self.scratch.index.is_built() {
@@ -333,12 +352,12 @@ impl Matcher {
                 entry = next.from;
             }
             let block = &layout.runs[run].block;
-            if block.begins(entry, rest, &self.hasher) {
-                let raw = layout.raw(run, entry);
-                if self.scratch.used.contains(raw) {
+            if block.matches_start(entry, rest, &self.hasher) {
+                let line_index = layout.line_index(run, entry);
+                if self.scratch.matched_lines.contains(line_index) {
                     continue;
                 }
-                self.jump(layout, raw);
+                self.jump(layout, line_index);
                 return true;
             }
         }
@@ -346,7 +365,11 @@ impl Matcher {
     }
 
     /// Records a parsed sample line, as either a known line that has moved or a new one.
-    fn take(&mut self, expect: Option<&Layout>, piece: &Piece<'_>) -> Result<(), ParseError> {
+    fn record_parsed(
+        &mut self,
+        expected: Option<&Layout>,
+        piece: &Piece<'_>,
+    ) -> Result<(), ParseError> {
         if piece.prefix.len() > PREFIX_BYTES_MAX {
             return Err(ParseError {
                 offset: 0,
@@ -358,36 +381,36 @@ impl Matcher {
         }
         let hash = prefix_hash(&self.hasher, piece.prefix);
         let at = self.scratch.values.len() as u32;
-        let known = expect.and_then(|layout| {
+        let known = expected.and_then(|layout| {
             self.find(layout, hash, piece.prefix)
-                .map(|raw| (layout, raw))
+                .map(|line_index| (layout, line_index))
         });
         match known {
-            Some((layout, raw)) => {
-                self.jump(layout, raw);
+            Some((layout, line_index)) => {
+                self.jump(layout, line_index);
                 self.step(layout);
             }
             None => {
                 let scratch = &mut self.scratch;
-                let new = scratch.fresh.len();
-                scratch.fresh.push(self.dialect, piece, hash);
+                let new = scratch.new_lines.len();
+                scratch.new_lines.push(self.dialect, piece, hash);
                 match scratch.segments.last_mut() {
                     Some(Segment {
                         len,
-                        source: Source::New(_),
+                        source: LineSource::New(_),
                         ..
                     }) => *len += 1,
                     _ => scratch.segments.push(Segment {
                         at,
                         len: 1,
-                        source: Source::New(new),
+                        source: LineSource::New(new),
                     }),
                 }
             }
         }
-        self.parsed += 1;
+        self.parsed_count += 1;
         self.scratch
-            .note(piece.timestamp_ms, piece.exemplar.clone());
+            .push_extras(piece.timestamp_ms, piece.exemplar.clone());
         self.scratch.values.push(piece.value);
         Ok(())
     }
@@ -401,18 +424,18 @@ impl Matcher {
         if !scratch.index.is_built() {
             scratch.index.build(layout);
         }
-        let used = &scratch.used;
-        scratch.index.find(hash as u32, |raw| {
-            !used.contains(raw) && layout.is_prefix(raw, hash, prefix)
+        let used = &scratch.matched_lines;
+        scratch.index.find(hash as u32, |line_index| {
+            !used.contains(line_index) && layout.is_prefix(line_index, hash, prefix)
         })
     }
 
     /// Makes line `raw` of the layout the next expected one. The current `Segment` of matched lines
     /// must have been closed.
-    fn jump(&mut self, layout: &Layout, raw: u32) {
-        self.has_jumped_back |= raw < self.open;
-        (self.run, self.entry) = layout.locate(raw);
-        self.open = raw;
+    fn jump(&mut self, layout: &Layout, line_index: u32) {
+        self.has_jumped_back |= line_index < self.segment_start;
+        (self.run, self.entry) = layout.locate(line_index);
+        self.segment_start = line_index;
     }
 
     /// Advances to the next expected line.
@@ -425,55 +448,57 @@ impl Matcher {
     }
 
     /// Ends the current `Segment` of matched lines before line `raw` of the layout.
-    fn close_at(&mut self, raw: u32) {
-        if raw > self.open {
-            let len = raw - self.open;
+    fn close_segment_at(&mut self, line_index: u32) {
+        if line_index > self.segment_start {
+            let len = line_index - self.segment_start;
             let at = self.scratch.values.len() as u32 - len;
-            self.scratch.used.insert(self.open, raw);
+            self.scratch
+                .matched_lines
+                .insert(self.segment_start, line_index);
             match self.scratch.segments.last_mut() {
                 Some(Segment {
                     len: have,
-                    source: Source::Old(from),
+                    source: LineSource::Old(from),
                     ..
-                }) if *from + *have == self.open => {
+                }) if *from + *have == self.segment_start => {
                     *have += len;
                 }
                 _ => self.scratch.segments.push(Segment {
                     at,
                     len,
-                    source: Source::Old(self.open),
+                    source: LineSource::Old(self.segment_start),
                 }),
             }
         }
-        self.open = raw;
+        self.segment_start = line_index;
     }
 
     /// Ends the current range of matched lines. Afterwards the ranges in `scratch.segments` cover
     /// all sample lines read.
-    pub(crate) fn close(&mut self) {
-        if let Some(layout) = self.expect.take() {
-            self.close_at(layout.raw(self.run, self.entry));
-            self.expect = Some(layout);
+    pub(crate) fn close_segment(&mut self) {
+        if let Some(layout) = self.expected.take() {
+            self.close_segment_at(layout.line_index(self.run, self.entry));
+            self.expected = Some(layout);
         }
     }
 
     /// Adds the line number to `error`, by counting the newlines of the samples read before `rest`.
     fn error_with_line(&mut self, rest: &[u8], error: ParseError) -> BodyError {
-        self.close();
+        self.close_segment();
         let mut line = 1;
         let mut prefix = Vec::new();
         for segment in &self.scratch.segments {
             for offset in 0..segment.len {
                 line += 1;
-                match (segment.source, &self.expect) {
-                    (Source::Old(from), Some(layout)) => {
+                match (segment.source, &self.expected) {
+                    (LineSource::Old(from), Some(layout)) => {
                         prefix.clear();
                         layout.push_prefix(from + offset, &mut prefix);
                         line += newlines(&prefix);
                     }
-                    (Source::Old(_), None) => {}
-                    (Source::New(from), _) => {
-                        line += newlines(&self.scratch.fresh.prefix(from + offset));
+                    (LineSource::Old(_), None) => {}
+                    (LineSource::New(from), _) => {
+                        line += newlines(&self.scratch.new_lines.prefix(from + offset));
                     }
                 }
             }

@@ -2,13 +2,13 @@
 
 use super::message::{Bucket, Exemplar, Family, Histogram, Labels, Metric, Type};
 use super::native::{self, Limits};
-use super::nhcb::Classic;
-use super::text::{Series, Text, put_labels};
+use super::nhcb::ClassicHistogram;
+use super::text::{LineParts, SeriesKind, put_labels};
 use crate::line_buffer::LineBuffer;
-use crate::matcher::{BodyError, HistogramFault, LINE_END, Matcher, RawExemplar};
+use crate::matcher::{BodyError, HistogramError, LINE_END, Matcher, RawExemplar};
 
 /// The number of bytes of text that may be generated from any protobuf body, however small it is.
-const TEXT_BYTES_FREE: usize = 16 << 20;
+const TEXT_BYTES_BASE: usize = 16 << 20;
 /// How many more bytes of text may be generated for each byte of the protobuf body. The text is
 /// larger because every bucket line repeats its histogram's labels.
 const TEXT_PER_BYTE: usize = 64;
@@ -29,9 +29,9 @@ pub(super) struct Options {
 
 /// The lines generated from a body so far.
 #[derive(Debug, Default)]
-pub(super) struct Lines {
+pub(super) struct GeneratedLines {
     pub(super) out: LineBuffer,
-    text: Text,
+    text: LineParts,
     /// About the size of all lines so far, written or not. It must not exceed `text_bytes_max`.
     pub(super) text_bytes: usize,
     text_bytes_max: usize,
@@ -50,7 +50,7 @@ pub(super) struct FamilyLines<'a> {
 
 /// The metric whose lines are being passed to the matcher.
 pub(super) struct MetricLines<'a, 'f> {
-    lines: &'a mut Lines,
+    lines: &'a mut GeneratedLines,
     matcher: &'a mut Matcher,
     family: &'a mut FamilyLines<'f>,
     labels: &'a Labels<'a>,
@@ -65,14 +65,14 @@ pub(super) struct MetricLines<'a, 'f> {
     start_ms: i64,
 }
 
-impl Lines {
+impl GeneratedLines {
     /// Raises the limit on generated text in proportion to a message's size. The limit keeps a
     /// small body from expanding without bound.
-    pub(super) fn grant(&mut self, message_bytes: usize) {
+    pub(super) fn raise_text_limit(&mut self, message_bytes: usize) {
         let more = message_bytes.saturating_mul(TEXT_PER_BYTE);
         self.text_bytes_max = self
             .text_bytes_max
-            .max(TEXT_BYTES_FREE)
+            .max(TEXT_BYTES_BASE)
             .saturating_add(more);
     }
 }
@@ -104,7 +104,7 @@ impl<'f> FamilyLines<'f> {
     pub(super) fn of<'a>(
         &'a mut self,
         labels: &'a Labels<'a>,
-        lines: &'a mut Lines,
+        lines: &'a mut GeneratedLines,
         matcher: &'a mut Matcher,
     ) -> MetricLines<'a, 'f> {
         MetricLines {
@@ -128,7 +128,7 @@ impl MetricLines<'_, '_> {
     /// The family or the labels are invalid.
     #[inline(always)]
     pub(super) fn plain(&mut self, value: f64) -> Result<(), String> {
-        self.line(Series::Whole, value).map(drop)
+        self.line(SeriesKind::Whole, value).map(drop)
     }
 
     /// Adds any metric.
@@ -143,17 +143,17 @@ impl MetricLines<'_, '_> {
         }
         match kind {
             Type::Counter => {
-                let raw = self.line(Series::Whole, metric.counter)?;
-                self.exemplar(raw, metric.counter_exemplar)
+                let line_index = self.line(SeriesKind::Whole, metric.counter)?;
+                self.exemplar(line_index, metric.counter_exemplar)
             }
             Type::Gauge => self.plain(metric.gauge),
             Type::Untyped => self.plain(metric.untyped),
             Type::Summary => {
                 let summary = &metric.summary;
-                self.line(Series::Count, summary.count as f64)?;
-                self.line(Series::Sum, summary.sum)?;
+                self.line(SeriesKind::Count, summary.count as f64)?;
+                self.line(SeriesKind::Sum, summary.sum)?;
                 for &(quantile, value) in &summary.quantiles {
-                    self.line(Series::Quantile(quantile), value)?;
+                    self.line(SeriesKind::Quantile(quantile), value)?;
                 }
                 Ok(())
             }
@@ -172,7 +172,7 @@ impl MetricLines<'_, '_> {
         if options.native && histogram.is_native() {
             self.native(
                 histogram,
-                native::log_form(histogram, is_gauge, options.limits),
+                native::encode_for_wal(histogram, is_gauge, options.limits),
             )?;
             if options.always_classic && !histogram.buckets.is_empty() {
                 self.classic(histogram)?;
@@ -183,15 +183,20 @@ impl MetricLines<'_, '_> {
             self.classic(histogram)?;
         }
         if options.convert {
-            let pair = |one: &Bucket<'_>| (one.upper_bound, either(one.count_float, one.count));
-            let classic = Classic {
+            let pair = |bucket: &Bucket<'_>| {
+                (
+                    bucket.upper_bound,
+                    float_or_integer(bucket.count_float, bucket.count),
+                )
+            };
+            let classic = ClassicHistogram {
                 buckets: histogram.buckets.iter().map(pair).collect(),
-                count: Some(either(histogram.count_float, histogram.count)),
+                count: Some(float_or_integer(histogram.count_float, histogram.count)),
                 sum: histogram.sum,
             };
             self.native(
                 histogram,
-                classic.log_form(is_gauge, options.limits.buckets_max),
+                classic.encode_for_wal(is_gauge, options.limits.buckets_max),
             )?;
         }
         Ok(())
@@ -200,17 +205,17 @@ impl MetricLines<'_, '_> {
     fn native(
         &mut self,
         histogram: &Histogram<'_>,
-        form: Result<Box<[u8]>, HistogramFault>,
+        form: Result<Box<[u8]>, HistogramError>,
     ) -> Result<(), String> {
-        let raw = self.line(Series::Whole, 0.0)?;
+        let line_index = self.line(SeriesKind::Whole, 0.0)?;
         let form = form.map_err(|fault| match fault {
-            HistogramFault::Invalid(reason) => {
+            HistogramError::Invalid(reason) => {
                 let name = String::from_utf8_lossy(self.family.family.name);
-                HistogramFault::Invalid(format!("{name}: {reason}"))
+                HistogramError::Invalid(format!("{name}: {reason}"))
             }
-            HistogramFault::Buckets => fault,
+            HistogramError::Buckets => fault,
         });
-        self.lines.out.push_histogram(raw, form);
+        self.lines.out.push_histogram(line_index, form);
         let of_buckets: Vec<_> = match histogram.exemplars.is_empty() {
             true => histogram
                 .buckets
@@ -225,7 +230,7 @@ impl MetricLines<'_, '_> {
             // Keep only exemplars that have a timestamp, because without one a new exemplar cannot
             // be told from one already sent.
             if exemplar.timestamp_ms.is_some() {
-                self.put_exemplar(raw, &exemplar)?;
+                self.put_exemplar(line_index, &exemplar)?;
             }
         }
         self.lines.out.exemplars[first..].sort_by_key(|exemplar| exemplar.timestamp_ms);
@@ -233,22 +238,22 @@ impl MetricLines<'_, '_> {
     }
 
     fn classic(&mut self, histogram: &Histogram<'_>) -> Result<(), String> {
-        let count = either(histogram.count_float, histogram.count);
-        self.line(Series::Count, count)?;
-        self.line(Series::Sum, histogram.sum)?;
+        let count = float_or_integer(histogram.count_float, histogram.count);
+        self.line(SeriesKind::Count, count)?;
+        self.line(SeriesKind::Sum, histogram.sum)?;
         let mut is_open = true;
         for bucket in &histogram.buckets {
             let Bucket { upper_bound, .. } = *bucket;
-            let count = either(bucket.count_float, bucket.count);
-            let raw = self.line(Series::Bucket(upper_bound), count)?;
-            self.exemplar(raw, bucket.exemplar)?;
+            let count = float_or_integer(bucket.count_float, bucket.count);
+            let line_index = self.line(SeriesKind::Bucket(upper_bound), count)?;
+            self.exemplar(line_index, bucket.exemplar)?;
             if upper_bound == f64::INFINITY {
                 is_open = false;
                 break;
             }
         }
         if is_open {
-            self.line(Series::Bucket(f64::INFINITY), count)?;
+            self.line(SeriesKind::Bucket(f64::INFINITY), count)?;
         }
         Ok(())
     }
@@ -258,24 +263,24 @@ impl MetricLines<'_, '_> {
     /// # Errors
     /// The family or the labels are invalid, or the generated text would exceed its limit.
     #[inline(always)]
-    fn line(&mut self, series: Series, value: f64) -> Result<u32, String> {
+    fn line(&mut self, series: SeriesKind, value: f64) -> Result<u32, String> {
         self.lines.text_bytes += self.line_bytes;
         if self.lines.text_bytes > self.lines.text_bytes_max {
             return Err(too_large(self.lines.text_bytes_max));
         }
         let (number, bound) = match series {
-            Series::Whole => (0_u64, 0.0),
-            Series::Count => (2, 0.0),
-            Series::Sum => (4, 0.0),
-            Series::Bucket(bound) => (6, bound),
-            Series::Quantile(quantile) => (8, quantile),
+            SeriesKind::Whole => (0_u64, 0.0),
+            SeriesKind::Count => (2, 0.0),
+            SeriesKind::Sum => (4, 0.0),
+            SeriesKind::Bucket(bound) => (6, bound),
+            SeriesKind::Quantile(quantile) => (8, quantile),
         };
         // The comments are a part of the family's first line.
         let is_first = !std::mem::replace(&mut self.family.has_lines, true);
         let which = (self.key, number + u64::from(is_first), bound.to_bits());
         let key = self.matcher.hasher().hash_one(which);
-        let raw = match self.matcher.expects(key) {
-            true => (self.lines.out).expected_line(
+        let line_index = match self.matcher.expects(key) {
+            true => self.lines.out.expected_line(
                 self.matcher,
                 self.line_bytes,
                 value,
@@ -284,20 +289,23 @@ impl MetricLines<'_, '_> {
             false => self.write(series, is_first, key, value)?,
         };
         if self.start_ms != 0 {
-            self.lines.out.starts.push((raw, self.start_ms));
+            self.lines
+                .out
+                .start_timestamps
+                .push((line_index, self.start_ms));
         }
-        Ok(raw)
+        Ok(line_index)
     }
 
     #[inline(never)]
     fn write(
         &mut self,
-        series: Series,
+        series: SeriesKind,
         is_first: bool,
         key: u64,
         value: f64,
     ) -> Result<u32, String> {
-        let Lines { text, out, .. } = &mut *self.lines;
+        let GeneratedLines { text, out, .. } = &mut *self.lines;
         if !std::mem::replace(&mut self.family.is_written, true) {
             text.set_family(self.family.family, self.family.kind)?;
         }
@@ -310,17 +318,17 @@ impl MetricLines<'_, '_> {
     }
 
     #[inline]
-    fn exemplar(&mut self, raw: u32, bytes: Option<&[u8]>) -> Result<(), String> {
+    fn exemplar(&mut self, line_index: u32, bytes: Option<&[u8]>) -> Result<(), String> {
         match bytes {
             None => Ok(()),
             Some(bytes) => {
                 let exemplar = Exemplar::read(bytes).map_err(|error| error.to_string())?;
-                self.put_exemplar(raw, &exemplar)
+                self.put_exemplar(line_index, &exemplar)
             }
         }
     }
 
-    fn put_exemplar(&mut self, raw: u32, exemplar: &Exemplar<'_>) -> Result<(), String> {
+    fn put_exemplar(&mut self, line_index: u32, exemplar: &Exemplar<'_>) -> Result<(), String> {
         let start = self.lines.out.arena.len();
         self.lines.out.arena.push(b'{');
         put_labels(
@@ -329,7 +337,7 @@ impl MetricLines<'_, '_> {
         )?;
         self.lines.out.arena.push(b'}');
         self.lines.out.exemplars.push(RawExemplar {
-            raw,
+            line_index,
             labels: (start, self.lines.out.arena.len()),
             value: exemplar.value,
             timestamp_ms: exemplar.timestamp_ms,
@@ -351,6 +359,6 @@ fn too_large(bytes_max: usize) -> String {
 }
 
 /// The float count if it is set, else the integer count.
-fn either(float: f64, whole: u64) -> f64 {
+fn float_or_integer(float: f64, whole: u64) -> f64 {
     if float == 0.0 { whole as f64 } else { float }
 }

@@ -79,8 +79,8 @@ pub(super) struct Histogram<'a> {
     pub(super) zero_threshold: f64,
     pub(super) zero_count: u64,
     pub(super) zero_count_float: f64,
-    pub(super) negative: Side,
-    pub(super) positive: Side,
+    pub(super) negative: SignedBuckets,
+    pub(super) positive: SignedBuckets,
     pub(super) exemplars: Vec<&'a [u8]>,
 }
 
@@ -95,7 +95,7 @@ pub(super) struct Bucket<'a> {
 
 /// The buckets of a native histogram for values of one sign.
 #[derive(Debug, Default, Clone)]
-pub(super) struct Side {
+pub(super) struct SignedBuckets {
     /// Each span's offset from the end of the previous span, and its length.
     pub(super) spans: Vec<(i32, u32)>,
     /// For integer histograms, each bucket's count as a delta from the previous bucket.
@@ -126,7 +126,7 @@ impl Type {
     }
 
     /// The type's name in a TYPE line.
-    pub(super) fn word(self) -> &'static str {
+    pub(super) fn as_str(self) -> &'static str {
         match self {
             Type::Counter => "counter",
             Type::Gauge => "gauge",
@@ -331,17 +331,17 @@ impl<'a> Histogram<'a> {
             match field? {
                 (1, count) => self.count = count.varint()?,
                 (2, sum) => self.sum = sum.double()?,
-                (3, one) => self.buckets.push(bucket(one.bytes()?)?),
+                (3, value) => self.buckets.push(bucket(value.bytes()?)?),
                 (4, count) => self.count_float = count.double()?,
                 // A `sint32` uses only the low 32 bits of the varint.
                 (5, schema) => self.schema = unzigzag(schema.varint()? & 0xffff_ffff) as i32,
                 (6, threshold) => self.zero_threshold = threshold.double()?,
                 (7, count) => self.zero_count = count.varint()?,
                 (8, count) => self.zero_count_float = count.double()?,
-                (9, one) => self.negative.spans.push(span(one.bytes()?)?),
+                (9, value) => self.negative.spans.push(span(value.bytes()?)?),
                 (10, some) => deltas(some, &mut self.negative.deltas)?,
                 (11, some) => counts(some, &mut self.negative.counts)?,
-                (12, one) => self.positive.spans.push(span(one.bytes()?)?),
+                (12, value) => self.positive.spans.push(span(value.bytes()?)?),
                 (13, some) => deltas(some, &mut self.positive.deltas)?,
                 (14, some) => counts(some, &mut self.positive.counts)?,
                 (15, start) => self.start = Some(start),
@@ -378,7 +378,8 @@ impl<'a> Exemplar<'a> {
 
 /// Decodes a `google.protobuf.Timestamp` to milliseconds.
 fn unix_ms(bytes: &[u8]) -> Result<i64, Malformed> {
-    let (mut seconds, mut nanos) = (0, 0);
+    let mut seconds = 0;
+    let mut nanos = 0;
     for field in Fields::new(bytes) {
         match field? {
             (1, value) => seconds = value.varint()? as i64,
@@ -422,7 +423,8 @@ fn bucket(bytes: &[u8]) -> Result<Bucket<'_>, Malformed> {
         && let [0x11, bound @ ..] = &bytes[at..]
         && let Ok(bound) = bound.try_into()
     {
-        (bucket.count, bucket.upper_bound) = (count, f64::from_le_bytes(bound));
+        bucket.count = count;
+        bucket.upper_bound = f64::from_le_bytes(bound);
         return Ok(bucket);
     }
     for field in Fields::new(bytes) {

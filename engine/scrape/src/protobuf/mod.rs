@@ -21,27 +21,27 @@ pub(super) mod tests;
 
 use super::outcome::ScrapeError;
 use crate::matcher::{Matcher, Scratch};
-use crate::need::{Allows, Need};
-use lines::{FamilyLines, Lines, Options};
+use crate::memory_need::{MemoryGate, MemoryNeed};
+use lines::{FamilyLines, GeneratedLines, Options};
 use message::{Family, Labels, Metric, plain_value};
 use ringscrape_exposition::protobuf::get_varint;
 use ringscrape_model::settings::ScrapeRules;
 
 /// The maximum size of one message, in bytes.
 const MESSAGE_BYTES_MAX: u64 = 64 << 20;
-/// Memory is asked for whenever the lines have grown by this many bytes.
-const TEXT_BYTES: usize = 128 << 10;
+/// The memory limit is checked whenever the generated lines have grown by this many bytes.
+const MEMORY_CHECK_STEP_BYTES: usize = 128 << 10;
 /// The maximum size of a message's varint length prefix.
 const LENGTH_BYTES_MAX: usize = 5;
 /// A metric takes up to this many times its size while it is decoded: an empty bucket has
 /// two bytes, and a native one has one.
 const DECODED_PER_BYTE: usize = 32;
-/// Memory is not asked for in advance for a step that takes less than this.
-const UNASKED_BYTES_MAX: usize = 128 << 10;
+/// A decoding step that needs less memory than this runs without checking the memory limit first.
+const UNCHECKED_STEP_BYTES_MAX: usize = 128 << 10;
 
 /// An error in a protobuf body: bad framing or an invalid family.
 #[derive(Debug, Clone, PartialEq, Eq)]
-struct Fault {
+struct ProtobufError {
     /// The byte offset in the body at which the offending family begins.
     offset: u64,
     reason: String,
@@ -51,23 +51,23 @@ struct Fault {
 #[derive(Debug)]
 pub(super) struct Reader {
     options: Options,
-    lines: Lines,
+    lines: GeneratedLines,
     /// The bytes received so far of a message that is still incomplete.
     pending: Vec<u8>,
     /// The number of body bytes that precede the incomplete message in `pending`.
     offset: u64,
     /// The bytes of the messages that are being decoded.
     decoding_bytes: usize,
-    /// The size of the lines when memory was last asked for.
-    asked_at: usize,
+    /// The size of the generated lines at the last check of the memory limit.
+    checked_text_bytes: usize,
 }
 
-/// Where the generated lines go, and who is asked for memory.
+/// The matcher that receives the generated lines, and the callback that grants memory.
 pub(super) struct Output<'a> {
     pub(super) matcher: &'a mut Matcher,
-    /// See `Need::line_bytes`.
+    /// See `MemoryNeed::line_bytes`.
     pub(super) line_bytes: usize,
-    pub(super) allows: Allows<'a>,
+    pub(super) memory_gate: MemoryGate<'a>,
 }
 
 impl Reader {
@@ -83,11 +83,11 @@ impl Reader {
                     buckets_max: rules.native_histogram_bucket_limit,
                 },
             },
-            lines: Lines::default(),
+            lines: GeneratedLines::default(),
             pending: Vec::new(),
             offset: 0,
             decoding_bytes: 0,
-            asked_at: 0,
+            checked_text_bytes: 0,
         }
     }
 
@@ -112,9 +112,9 @@ impl Reader {
             let end: &[u8] = if offset == 0 { b"" } else { b"# EOF\n" };
             let ended = output.matcher.feed(end, true);
             let ended = ended.map(|_| ()).map_err(lines::line_error);
-            ended.map_err(|reason| Fault { offset, reason })
+            ended.map_err(|reason| ProtobufError { offset, reason })
         });
-        ended.map_err(|Fault { offset, reason }| ScrapeError::Protobuf { offset, reason })
+        ended.map_err(|ProtobufError { offset, reason }| ScrapeError::Protobuf { offset, reason })
     }
 
     /// Decodes the complete messages in `window` and buffers an incomplete one. `last` marks the
@@ -122,7 +122,12 @@ impl Reader {
     ///
     /// # Errors
     /// The body is invalid. The lines before the error have been passed to `output`.
-    fn feed(&mut self, window: &[u8], last: bool, output: &mut Output<'_>) -> Result<(), Fault> {
+    fn feed(
+        &mut self,
+        window: &[u8],
+        last: bool,
+        output: &mut Output<'_>,
+    ) -> Result<(), ProtobufError> {
         let mut pending = std::mem::take(&mut self.pending);
         let bytes = match pending.is_empty() {
             true => window,
@@ -157,52 +162,54 @@ impl Reader {
             }
         }
         self.pending = pending;
-        result.map_err(|reason| Fault {
+        result.map_err(|reason| ProtobufError {
             offset: self.offset,
             reason,
         })
     }
 
     /// The memory needed for the samples so far, without their lines in the matcher.
-    pub(super) fn need(&self) -> Need {
-        self.lines.out.need() + Need::buffer(self.pending.len() + self.decoding_bytes)
+    pub(super) fn memory_need(&self) -> MemoryNeed {
+        self.lines.out.memory_need() + MemoryNeed::buffer(self.pending.len() + self.decoding_bytes)
     }
 
     /// Asks for the memory needed so far plus `more_bytes`. A small message can expand a lot, so
     /// asking after each window would be too late.
-    fn ask(&self, output: &mut Output<'_>, more_bytes: usize) -> Result<(), String> {
-        let need = output.matcher.need(output.line_bytes) + self.need() + Need::later(more_bytes);
-        match (output.allows)(need) {
+    fn request_memory(&self, output: &mut Output<'_>, more_bytes: usize) -> Result<(), String> {
+        let need = output.matcher.memory_need(output.line_bytes)
+            + self.memory_need()
+            + MemoryNeed::later(more_bytes);
+        match (output.memory_gate)(need) {
             true => Ok(()),
             false => Err("there is not enough memory".to_owned()),
         }
     }
 
     /// Moves the timestamps, exemplars and histograms into `scratch`.
-    pub(super) fn give(self, scratch: &mut Scratch) {
-        self.lines.out.give(scratch);
+    pub(super) fn move_into(self, scratch: &mut Scratch) {
+        self.lines.out.move_into(scratch);
     }
 
     /// How many lines had to be written.
     #[cfg(test)]
-    pub(super) fn written(&self) -> u32 {
-        self.lines.out.written
+    pub(super) fn written_lines(&self) -> u32 {
+        self.lines.out.written_lines
     }
 
     fn family(&mut self, message: &[u8], output: &mut Output<'_>) -> Result<(), String> {
-        if message.len() > UNASKED_BYTES_MAX {
-            self.ask(output, message.len())?;
+        if message.len() > UNCHECKED_STEP_BYTES_MAX {
+            self.request_memory(output, message.len())?;
         }
         let family = Family::read(message).map_err(|error| error.to_string())?;
-        self.lines.grant(message.len());
+        self.lines.raise_text_limit(message.len());
         if !family.has_metrics() {
             return Ok(());
         }
         let mut own = FamilyLines::new(&family, output.matcher)?;
         for bytes in family.metrics() {
             let (labels, rest) = Labels::split(bytes);
-            if bytes.len() * DECODED_PER_BYTE > UNASKED_BYTES_MAX {
-                self.ask(output, bytes.len() * DECODED_PER_BYTE)?;
+            if bytes.len() * DECODED_PER_BYTE > UNCHECKED_STEP_BYTES_MAX {
+                self.request_memory(output, bytes.len() * DECODED_PER_BYTE)?;
             }
             match plain_value(own.kind, rest, self.options.start_timestamps) {
                 Some(value) => own
@@ -210,9 +217,9 @@ impl Reader {
                     .plain(value)?,
                 None => self.metric(&mut own, labels, rest, output)?,
             }
-            if self.lines.text_bytes - self.asked_at >= TEXT_BYTES {
-                self.asked_at = self.lines.text_bytes;
-                self.ask(output, 0)?;
+            if self.lines.text_bytes - self.checked_text_bytes >= MEMORY_CHECK_STEP_BYTES {
+                self.checked_text_bytes = self.lines.text_bytes;
+                self.request_memory(output, 0)?;
             }
         }
         Ok(())
@@ -229,9 +236,9 @@ impl Reader {
         // Each bucket or quantile becomes a line that repeats the name and the labels.
         let lines = metric.histogram.buckets.len() + metric.summary.quantiles.len();
         let series_bytes = family.name_bytes() + metric.labels.bytes();
-        if lines * (series_bytes + rest.len()) > UNASKED_BYTES_MAX {
-            let line = Need::logged(series_bytes).peak_bytes() + output.line_bytes;
-            self.ask(output, rest.len() * DECODED_PER_BYTE + lines * line)?;
+        if lines * (series_bytes + rest.len()) > UNCHECKED_STEP_BYTES_MAX {
+            let line = MemoryNeed::logged(series_bytes).peak_bytes() + output.line_bytes;
+            self.request_memory(output, rest.len() * DECODED_PER_BYTE + lines * line)?;
         }
         let mut own = family.of(&metric.labels, &mut self.lines, output.matcher);
         own.metric(&metric, &self.options)

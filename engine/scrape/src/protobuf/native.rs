@@ -1,11 +1,11 @@
-//! Validates and compacts an exposed native histogram, and encodes it for the log.
+//! Validates and compacts an exposed native histogram, and encodes it for the WAL.
 //!
 //! Source of the rules: Prometheus model/histogram (`Validate`, `Compact`, `ReduceResolution`),
 //! scrape/target.go (`maxSchemaAppender`, `bucketLimitAppender`). Source of the encoding:
 //! `types.proto` of <https://prometheus.io/docs/specs/prw/remote_write_spec/>.
 
-use super::message::{Histogram, Side};
-use crate::matcher::HistogramFault;
+use super::message::{Histogram, SignedBuckets};
+use crate::matcher::HistogramError;
 use ringscrape_exposition::NORMAL_NAN;
 use ringscrape_exposition::protobuf::{Fields, Value, put_bytes, put_varint, zigzag};
 use ringscrape_model::settings::NATIVE_SCHEMAS;
@@ -27,18 +27,18 @@ pub(super) struct Limits {
 type Buckets<T> = Vec<(i32, T)>;
 
 /// What integer and float histograms have in common.
-struct Both<T> {
+struct NativeBuckets<T> {
     schema: i32,
     negative: Buckets<T>,
     positive: Buckets<T>,
 }
 
 /// Validates `exposed` and encodes it as a remote write 1.0 `Histogram` without a timestamp.
-pub(super) fn log_form(
+pub(super) fn encode_for_wal(
     exposed: &Histogram<'_>,
     is_gauge: bool,
     limits: Limits,
-) -> Result<Box<[u8]>, HistogramFault> {
+) -> Result<Box<[u8]>, HistogramError> {
     let schema = exposed.schema;
     if !(*NATIVE_SCHEMAS.start()..=SCHEMA_READ_MAX).contains(&schema) {
         return Err(invalid(format!("unknown schema {schema}")));
@@ -49,11 +49,11 @@ pub(super) fn log_form(
         false => exposed.sum,
     };
     if exposed.count_float > 0.0 || exposed.zero_count_float > 0.0 {
-        let side = |side: &Side| {
+        let side = |side: &SignedBuckets| {
             let counts = side.counts.iter().map(|&count| Ok(count));
             buckets(&side.spans, side.counts.len(), counts)
         };
-        let mut both = Both {
+        let mut both = NativeBuckets {
             schema,
             negative: side(&exposed.negative)?,
             positive: side(&exposed.positive)?,
@@ -69,12 +69,12 @@ pub(super) fn log_form(
             put_float_buckets(&mut out, field, side)?;
         }
     } else {
-        let mut both = Both {
+        let mut both = NativeBuckets {
             schema,
-            negative: whole_buckets(&exposed.negative)?,
-            positive: whole_buckets(&exposed.positive)?,
+            negative: integer_buckets(&exposed.negative)?,
+            positive: integer_buckets(&exposed.positive)?,
         };
-        check_whole(exposed, &both)?;
+        check_integer(exposed, &both)?;
         both.coarsen(limits)?;
         put_number(&mut out, 1, exposed.count);
         put_double(&mut out, 3, sum);
@@ -82,19 +82,19 @@ pub(super) fn log_form(
         put_double(&mut out, 5, exposed.zero_threshold);
         put_number(&mut out, 6, exposed.zero_count);
         for (field, side) in [(8, &both.negative), (11, &both.positive)] {
-            put_whole_buckets(&mut out, field, side)?;
+            put_integer_buckets(&mut out, field, side)?;
         }
     }
     put_reset_hint(&mut out, is_gauge);
     Ok(out.into())
 }
 
-fn invalid(reason: String) -> HistogramFault {
-    HistogramFault::Invalid(reason)
+fn invalid(reason: String) -> HistogramError {
+    HistogramError::Invalid(reason)
 }
 
 /// Decodes the delta-encoded integer buckets of the positive or negative side.
-fn whole_buckets(side: &Side) -> Result<Buckets<u64>, HistogramFault> {
+fn integer_buckets(side: &SignedBuckets) -> Result<Buckets<u64>, HistogramError> {
     let mut last = 0_i64;
     let counts = side.deltas.iter().map(|&delta| {
         let next = last.checked_add(delta).and_then(|n| u64::try_from(n).ok());
@@ -109,8 +109,8 @@ fn whole_buckets(side: &Side) -> Result<Buckets<u64>, HistogramFault> {
 fn buckets<T: Copy + Default + PartialEq>(
     spans: &[(i32, u32)],
     len: usize,
-    counts: impl Iterator<Item = Result<T, HistogramFault>>,
-) -> Result<Buckets<T>, HistogramFault> {
+    counts: impl Iterator<Item = Result<T, HistogramError>>,
+) -> Result<Buckets<T>, HistogramError> {
     let needed: u64 = spans.iter().map(|&(_, len)| u64::from(len)).sum();
     if needed != len as u64 {
         let reason = format!("spans need {needed} buckets, there are {len}");
@@ -140,7 +140,7 @@ fn buckets<T: Copy + Default + PartialEq>(
     Ok(buckets)
 }
 
-fn check_whole(exposed: &Histogram<'_>, both: &Both<u64>) -> Result<(), HistogramFault> {
+fn check_integer(exposed: &Histogram<'_>, both: &NativeBuckets<u64>) -> Result<(), HistogramError> {
     let mut all = both.negative.iter().chain(&both.positive);
     let found = all.try_fold(exposed.zero_count, |sum, &(_, count)| {
         sum.checked_add(count)
@@ -162,7 +162,7 @@ fn check_whole(exposed: &Histogram<'_>, both: &Both<u64>) -> Result<(), Histogra
     fits.then_some(()).ok_or_else(reason)
 }
 
-fn check_float(exposed: &Histogram<'_>, both: &Both<f64>) -> Result<(), HistogramFault> {
+fn check_float(exposed: &Histogram<'_>, both: &NativeBuckets<f64>) -> Result<(), HistogramError> {
     let own = [exposed.count_float, exposed.zero_count_float];
     let buckets = both.negative.iter().chain(&both.positive);
     let mut all = buckets.map(|&(_, count)| count).chain(own);
@@ -172,16 +172,16 @@ fn check_float(exposed: &Histogram<'_>, both: &Both<f64>) -> Result<(), Histogra
     }
 }
 
-impl<T: Copy + AddAssign> Both<T> {
+impl<T: Copy + AddAssign> NativeBuckets<T> {
     /// Lowers the resolution until the histogram is within the limits.
-    fn coarsen(&mut self, limits: Limits) -> Result<(), HistogramFault> {
+    fn coarsen(&mut self, limits: Limits) -> Result<(), HistogramError> {
         if self.schema > limits.schema_max {
             self.reduce(limits.schema_max);
         }
         let len = |both: &Self| (both.negative.len() + both.positive.len()) as u64;
         while limits.buckets_max > 0 && len(self) > limits.buckets_max {
             if self.schema <= *NATIVE_SCHEMAS.start() {
-                return Err(HistogramFault::Buckets);
+                return Err(HistogramError::Buckets);
             }
             self.reduce(self.schema - 1);
         }
@@ -208,7 +208,7 @@ impl<T: Copy + AddAssign> Both<T> {
 
 /// Returns an empty histogram with the same schema and bounds as the encoded histogram `form`, to
 /// be written at the series' start timestamp.
-pub(crate) fn zero_form(form: &[u8]) -> Box<[u8]> {
+pub(crate) fn encode_empty(form: &[u8]) -> Box<[u8]> {
     let mut out = Vec::new();
     for field in Fields::new(form).map_while(Result::ok) {
         match field {
@@ -243,7 +243,7 @@ pub(crate) fn put_float_buckets(
     out: &mut Vec<u8>,
     field: u8,
     side: &Buckets<f64>,
-) -> Result<(), HistogramFault> {
+) -> Result<(), HistogramError> {
     put_spans(out, field, side)?;
     let counts = side.iter().flat_map(|(_, count)| count.to_le_bytes());
     put_packed(out, field + 2, &counts.collect::<Vec<_>>());
@@ -251,11 +251,11 @@ pub(crate) fn put_float_buckets(
 }
 
 /// Writes one side of an integer histogram: its spans as `field`, then its count deltas.
-pub(crate) fn put_whole_buckets(
+pub(crate) fn put_integer_buckets(
     out: &mut Vec<u8>,
     field: u8,
     side: &Buckets<u64>,
-) -> Result<(), HistogramFault> {
+) -> Result<(), HistogramError> {
     put_spans(out, field, side)?;
     let mut deltas = Vec::with_capacity(side.len() * 2);
     let mut before = 0;
@@ -267,7 +267,7 @@ pub(crate) fn put_whole_buckets(
     Ok(())
 }
 
-fn put_spans<T>(out: &mut Vec<u8>, field: u8, side: &Buckets<T>) -> Result<(), HistogramFault> {
+fn put_spans<T>(out: &mut Vec<u8>, field: u8, side: &Buckets<T>) -> Result<(), HistogramError> {
     let mut next = 0_i64;
     let mut at = 0;
     while let Some(&(first, _)) = side.get(at) {

@@ -1,11 +1,12 @@
-//! Converts a classic histogram to a native one with custom buckets (NHCB), encoded for the log.
+//! Converts a classic histogram to a native one with custom buckets (NHCB), encoded for the WAL.
 //!
 //! Source of the rules: Prometheus util/convertnhcb.
 
 use super::native::{
-    put_custom_values, put_double, put_float_buckets, put_number, put_reset_hint, put_whole_buckets,
+    put_custom_values, put_double, put_float_buckets, put_integer_buckets, put_number,
+    put_reset_hint,
 };
-use crate::matcher::HistogramFault;
+use crate::matcher::HistogramError;
 use ringscrape_exposition::NORMAL_NAN;
 use ringscrape_exposition::protobuf::zigzag;
 use ringscrape_model::settings::CUSTOM_BUCKETS_SCHEMA;
@@ -16,7 +17,7 @@ const GAP_MAX: i32 = 2;
 
 /// A classic histogram as exposed.
 #[derive(Debug, Default)]
-pub(crate) struct Classic {
+pub(crate) struct ClassicHistogram {
     /// Pairs of upper bound and cumulative count, in any order. For a repeated bound the first
     /// wins.
     pub(crate) buckets: Vec<(f64, f64)>,
@@ -24,20 +25,20 @@ pub(crate) struct Classic {
     pub(crate) sum: f64,
 }
 
-impl Classic {
+impl ClassicHistogram {
     /// Encodes this as a remote write `Histogram` without a timestamp. A `buckets_max` of 0 means
     /// no limit.
-    pub(crate) fn log_form(
+    pub(crate) fn encode_for_wal(
         mut self,
         is_gauge: bool,
         buckets_max: u64,
-    ) -> Result<Box<[u8]>, HistogramFault> {
-        let count = self.complete().map_err(HistogramFault::Invalid)?;
+    ) -> Result<Box<[u8]>, HistogramError> {
+        let count = self.complete().map_err(HistogramError::Invalid)?;
         let is_whole =
             count < i64::MAX as f64 && self.buckets.iter().all(|(_, count)| count.fract() == 0.0);
         let buckets = self.compacted(if is_whole { GAP_MAX } else { 0 });
         if buckets_max > 0 && buckets.len() as u64 > buckets_max {
-            return Err(HistogramFault::Buckets);
+            return Err(HistogramError::Buckets);
         }
         let mut out = Vec::with_capacity(32 + 10 * self.buckets.len());
         match is_whole {
@@ -61,7 +62,7 @@ impl Classic {
             let whole = buckets
                 .iter()
                 .map(|&(index, _)| (index, up_to(index) - up_to(index - 1)));
-            put_whole_buckets(&mut out, 11, &whole.collect())?;
+            put_integer_buckets(&mut out, 11, &whole.collect())?;
         } else {
             put_double(&mut out, 7, 0.0);
             put_float_buckets(&mut out, 11, &buckets)?;

@@ -1,13 +1,13 @@
 //! Tests native histogram encoding against a simple model, a map from bucket index to count.
 
-use super::message::{Histogram, Side};
-use super::native::{Limits, log_form};
-use crate::matcher::HistogramFault;
+use super::message::{Histogram, SignedBuckets};
+use super::native::{Limits, encode_for_wal};
+use crate::matcher::HistogramError;
 use proptest::prelude::*;
 use ringscrape_exposition::protobuf::{Fields, Value, get_varint, unzigzag};
 use std::collections::BTreeMap;
 
-/// A decoded log histogram, with its buckets keyed by index.
+/// A decoded WAL histogram, with its buckets keyed by index.
 #[derive(Debug, PartialEq, Default)]
 pub(crate) struct Logged {
     pub(crate) whole: Option<(u64, u64)>,
@@ -20,7 +20,7 @@ pub(crate) struct Logged {
     pub(crate) hint: u64,
 }
 
-/// Decodes a histogram from its encoding in the log.
+/// Decodes a histogram from its encoding in the WAL.
 pub(crate) fn logged(bytes: &[u8]) -> Logged {
     let mut logged = Logged::default();
     let mut spans = [Vec::new(), Vec::new()];
@@ -39,7 +39,8 @@ pub(crate) fn logged(bytes: &[u8]) -> Logged {
             7 => logged.float.get_or_insert_default().1 = double(),
             8 | 11 => {
                 let mut parts = Fields::new(value.bytes().unwrap()).map(Result::unwrap);
-                let (offset, length) = (parts.next().unwrap(), parts.next().unwrap());
+                let offset = parts.next().unwrap();
+                let length = parts.next().unwrap();
                 let (Value::Varint(offset), Value::Varint(length)) = (offset.1, length.1) else {
                     panic!("a span of other fields");
                 };
@@ -47,7 +48,8 @@ pub(crate) fn logged(bytes: &[u8]) -> Logged {
             }
             9 | 12 => {
                 let bytes = value.bytes().unwrap();
-                let (mut at, mut count) = (0, 0);
+                let mut at = 0;
+                let mut count = 0;
                 while at < bytes.len() {
                     count += unzigzag(get_varint(bytes, &mut at).unwrap());
                     counts[usize::from(number == 12)].push(count as f64);
@@ -101,10 +103,10 @@ fn indices(spans: &[(i32, u32)]) -> Vec<i64> {
     indices
 }
 
-fn side(spans: &[(i32, u32)], counts: &[u64], is_float: bool) -> Side {
-    let mut side = Side {
+fn side(spans: &[(i32, u32)], counts: &[u64], is_float: bool) -> SignedBuckets {
+    let mut side = SignedBuckets {
         spans: spans.to_vec(),
-        ..Side::default()
+        ..SignedBuckets::default()
     };
     let mut before = 0;
     for &count in counts {
@@ -155,8 +157,14 @@ proptest! {
         };
         let is_float = is_float && count > 0;
         match is_float {
-            true => (exposed.count_float, exposed.zero_count_float) = (count as f64, zero as f64),
-            false => (exposed.count, exposed.zero_count) = (count, zero),
+            true => {
+exposed.count_float = count as f64;
+exposed.zero_count_float = zero as f64;
+},
+            false => {
+exposed.count = count;
+exposed.zero_count = zero;
+},
         }
         prop_assume!(is_float || exposed.negative.counts.is_empty());
         prop_assume!(is_float || exposed.positive.counts.is_empty());
@@ -181,9 +189,9 @@ proptest! {
             buckets_max == 0 || (negative.len() + positive.len()) as u64 <= buckets_max
         };
         let wanted = (-4..=schema.min(schema_max)).rev().find(fits);
-        let found = log_form(&exposed, is_gauge, limits);
+        let found = encode_for_wal(&exposed, is_gauge, limits);
         let Some(schema_now) = wanted else {
-            prop_assert_eq!(found, Err(HistogramFault::Buckets));
+            prop_assert_eq!(found, Err(HistogramError::Buckets));
             return Ok(());
         };
         let found = logged(&found.unwrap());
@@ -211,12 +219,12 @@ fn what_contradicts_itself_is_refused() {
         positive: side(&[(0, 2)], &[2, 3], false),
         ..Histogram::default()
     };
-    assert!(log_form(&good(), false, FREE).is_ok());
+    assert!(encode_for_wal(&good(), false, FREE).is_ok());
     let refused = |change: &dyn Fn(&mut Histogram<'_>), words: &str| {
         let mut histogram = good();
         change(&mut histogram);
-        match log_form(&histogram, false, FREE) {
-            Err(HistogramFault::Invalid(reason)) => assert!(reason.contains(words), "{reason}"),
+        match encode_for_wal(&histogram, false, FREE) {
+            Err(HistogramError::Invalid(reason)) => assert!(reason.contains(words), "{reason}"),
             other => panic!("{words}: {other:?}"),
         }
     };
@@ -262,7 +270,7 @@ fn observations_of_nan_are_in_no_bucket_and_the_sum_is_no_marker() {
         positive: side(&[(0, 1)], &[2], false),
         ..Histogram::default()
     };
-    let found = logged(&log_form(&histogram, false, FREE).unwrap());
+    let found = logged(&encode_for_wal(&histogram, false, FREE).unwrap());
     assert_eq!(found.whole, Some((3, 0)));
     assert_eq!(found.sum.to_bits(), 0x7ff8_0000_0000_0001);
 }

@@ -8,7 +8,7 @@ use ringscrape_model::names::Validation;
 
 /// The parts of the last written line.
 #[derive(Debug, Default)]
-pub(super) struct Text {
+pub(super) struct LineParts {
     name: String,
     /// Whether the name can be written without quotes.
     is_plain: bool,
@@ -20,8 +20,8 @@ pub(super) struct Text {
 
 /// Which of a metric's series a line is.
 #[derive(Debug, Clone, Copy)]
-pub(super) enum Series {
-    /// The one with the family's name.
+pub(super) enum SeriesKind {
+    /// The series whose name is the family's name, without a suffix.
     Whole,
     Count,
     Sum,
@@ -29,7 +29,7 @@ pub(super) enum Series {
     Quantile(f64),
 }
 
-impl Text {
+impl LineParts {
     /// # Errors
     /// Name, help or unit are not valid.
     pub(super) fn set_family(&mut self, family: &Family<'_>, kind: Type) -> Result<(), String> {
@@ -56,7 +56,7 @@ impl Text {
             comment("# HELP ", &|out| put_escaped(out, help));
         }
         comment("# TYPE ", &|out| {
-            out.extend_from_slice(kind.word().as_bytes());
+            out.extend_from_slice(kind.as_str().as_bytes());
         });
         // Unlike the help text, a unit is written without escaping, so one that contains a newline
         // is left out.
@@ -74,16 +74,16 @@ impl Text {
     }
 
     /// Writes name and labels, after the comments if this is the family's first line.
-    pub(super) fn put_series(&self, text: &mut Vec<u8>, series: Series, is_first: bool) {
+    pub(super) fn put_series(&self, text: &mut Vec<u8>, series: SeriesKind, is_first: bool) {
         if is_first {
             text.extend_from_slice(&self.comments);
         }
         let (suffix, bound_label) = match series {
-            Series::Whole => ("", None),
-            Series::Count => ("_count", None),
-            Series::Sum => ("_sum", None),
-            Series::Bucket(bound) => ("_bucket", Some(("le", bound))),
-            Series::Quantile(quantile) => ("", Some(("quantile", quantile))),
+            SeriesKind::Whole => ("", None),
+            SeriesKind::Count => ("_count", None),
+            SeriesKind::Sum => ("_sum", None),
+            SeriesKind::Bucket(bound) => ("_bucket", Some(("le", bound))),
+            SeriesKind::Quantile(quantile) => ("", Some(("quantile", quantile))),
         };
         let mut separator: &[u8] = b"{";
         if self.is_plain {
@@ -141,7 +141,8 @@ pub(super) fn put_labels<'a>(
 ) -> Result<(), String> {
     for (index, label) in labels.enumerate() {
         let (name, value) = label.map_err(|error| error.to_string())?;
-        let (name, value) = (text(name, "a label name")?, text(value, "a label value")?);
+        let name = text(name, "a label name")?;
+        let value = text(value, "a label value")?;
         if name.is_empty() || name.contains('\0') {
             return Err(format!("invalid label name {name:?}"));
         }

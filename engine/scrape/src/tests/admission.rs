@@ -2,7 +2,7 @@
 
 use super::families::{GAUGE, HISTOGRAM, bucket, family, new};
 use super::*;
-use crate::admission::scarce_places_in;
+use crate::admission::series_to_preserve_in;
 use proptest::prelude::*;
 use ringscrape_model::series_limits::SeriesLimits;
 use ringscrape_wal::handover::{decode, encode};
@@ -10,8 +10,8 @@ use std::collections::BTreeMap;
 use std::fmt::Write;
 
 pub(super) fn limited(per_target: u32, rules: ScrapeRules) -> ScrapeRules {
-    rules.with_settings(|own| {
-        own.series_limits = SeriesLimits {
+    rules.with_settings(|settings| {
+        settings.series_limits = SeriesLimits {
             per_target,
             ..SeriesLimits::default()
         }
@@ -45,11 +45,13 @@ impl Harness {
     pub(super) fn scrape_in_windows(&mut self, body: &[u8], step: usize) -> (Record, usize) {
         let report = self.report(body);
         let mut reader = BodyReader::begin(&mut self.tables, &self.state, self.dialect);
-        let (mut from, mut to, mut need_bytes) = (0, 0, 0);
+        let mut from = 0;
+        let mut to = 0;
+        let mut need_bytes = 0;
         loop {
             to = body.len().min(to + step.max(to - from));
             let fed = reader.feed(&body[from..to], to == body.len());
-            need_bytes = need_bytes.max(reader.need().peak_bytes());
+            need_bytes = need_bytes.max(reader.memory_need().peak_bytes());
             match fed {
                 Ok(used) if to < body.len() => from += used,
                 _ => break,
@@ -62,7 +64,8 @@ impl Harness {
     /// The same target in a new process, which got its last record or its handover.
     fn continued(&mut self, is_move: bool) -> Self {
         let mut next = Self::new(ScrapeRules::clone(&self.state.rules));
-        (next.now_ms, next.dialect) = (self.now_ms, self.dialect);
+        next.now_ms = self.now_ms;
+        next.dialect = self.dialect;
         if is_move {
             if let Some(scrape) = self.state.hand_over(&mut self.tables, self.now_ms) {
                 let scrapes = decode(&encode(&[Arc::new(scrape)])).unwrap();
@@ -120,7 +123,9 @@ fn the_largest_metric_gives_way_at_a_first_scrape_and_to_a_new_limit() {
     for before in [0, 1_000] {
         let mut harness = harness(before);
         harness.scrape(&body);
-        (harness.state).set_rules(Arc::new(limited(6, ScrapeRules::default())));
+        harness
+            .state
+            .set_rules(Arc::new(limited(6, ScrapeRules::default())));
         let record = harness.scrape(&body);
         assert_eq!(sent(&record), wanted);
         assert_eq!(record.stale.len(), 97);
@@ -131,8 +136,10 @@ fn the_largest_metric_gives_way_at_a_first_scrape_and_to_a_new_limit() {
 fn the_series_from_before_a_limit_was_set_have_their_places() {
     let mut harness = harness(0);
     harness.scrape(&users([7, 8]));
-    (harness.state).set_rules(Arc::new(limited(2, ScrapeRules::default())));
-    assert_eq!(harness.state.admitted().unwrap().wanted(), 2);
+    harness
+        .state
+        .set_rules(Arc::new(limited(2, ScrapeRules::default())));
+    assert_eq!(harness.state.admitted().unwrap().wanted_series(), 2);
     let record = harness.scrape(&users(0..10));
     assert_eq!(sent(&record), ["m{u=7}", "m{u=8}"]);
     assert!(record.stale.is_empty());
@@ -160,16 +167,17 @@ fn places_outlast_failures_restarts_and_moves() {
 
 #[test]
 fn a_copy_of_the_places_keeps_them_and_marks_nothing_stale() {
-    let places = |of: &Harness| of.state.admitted().unwrap().scarce_places().cloned();
+    let places = |of: &Harness| of.state.admitted().unwrap().series_to_preserve().cloned();
     for fails_and_moves in [false, true] {
-        let (mut owner, mut heir) = (harness(4), harness(4));
+        let mut owner = harness(4);
+        let mut heir = harness(4);
         owner.scrape(&users([7]));
         assert!(places(&owner).is_none());
         owner.scrape(&users([7, 8, 20]));
         let mut copy = owner.take_scrape();
         copy.layout = places(&owner).unwrap();
         let copies = decode(&encode(&[Arc::new(copy)])).unwrap();
-        heir.state.restore_places(&copies[0]);
+        heir.state.restore_admitted(&copies[0]);
         if fails_and_moves {
             assert!(heir.fail().stale.is_empty());
             heir = heir.continued(true);
@@ -185,16 +193,17 @@ fn a_claim_takes_places_back_once_and_leaves_the_rest_to_known_series() {
     for limit in [0, 100] {
         let mut roomy = harness(limit);
         roomy.scrape(&users([7, 8]));
-        assert!(scarce_places_in(&roomy.take_scrape()).is_none());
+        assert!(series_to_preserve_in(&roomy.take_scrape()).is_none());
     }
-    let (mut before, mut founder) = (harness(3), harness(3));
+    let mut before = harness(3);
+    let mut founder = harness(3);
     before.scrape(&users([7, 8]));
-    assert!(scarce_places_in(&before.take_scrape()).is_some());
+    assert!(series_to_preserve_in(&before.take_scrape()).is_some());
     before.last = end_of_run(&mut before.tables, &mut before.state, i64::MAX);
     let mut claim = before.take_scrape();
-    claim.layout = scarce_places_in(&claim).unwrap();
+    claim.layout = series_to_preserve_in(&claim).unwrap();
     founder.scrape(&users(4..10));
-    founder.state.claim_places(Arc::new(claim));
+    founder.state.prioritise_series(Arc::new(claim));
     let record = founder.scrape(&users(0..10));
     assert_eq!(sent(&record), ["m{u=4}", "m{u=7}", "m{u=8}"]);
     assert_eq!(stale(&record), ["m{u=5}", "m{u=6}"]);
@@ -314,7 +323,7 @@ fn protobuf_histograms_are_whole_and_values_stay_with_their_series() {
 }
 
 #[test]
-fn a_flood_reaches_neither_the_caches_nor_the_log() {
+fn a_flood_reaches_neither_the_caches_nor_the_wal() {
     let mut harness = harness(10);
     let mut seen = BTreeSet::new();
     for round in 0..3 {
@@ -391,7 +400,8 @@ proptest! {
         // Without TYPE lines nothing is converted, but the lines take the converter's way.
         let rules = ScrapeRules { convert_classic_histograms_to_nhcb, ..ScrapeRules::default() };
         let mut harness = Harness::new(limited(limit, rules));
-        let (mut known, mut ever_sent) = (BTreeSet::new(), BTreeSet::new());
+        let mut known = BTreeSet::new();
+let mut ever_sent = BTreeSet::new();
         for step in steps {
             let (groups, window, is_broken) = match step {
                 Step::Body(groups, window, is_broken) => (groups, window, is_broken),
@@ -417,7 +427,8 @@ proptest! {
                 continue;
             }
             let exposed = &record.samples[..record.samples.len() - 8];
-            let admitted: BTreeSet<_> = exposed.iter().filter_map(|one| group_of(&one.0)).collect();
+            let admitted: BTreeSet<_> =
+                exposed.iter().filter_map(|sample| group_of(&sample.0)).collect();
             let kept = lines.iter().filter(|(group, _)| admitted.contains(group));
             let wanted = plain.scrape(&kept.map(|(_, line)| &**line).collect::<String>());
             prop_assert_eq!(exposed, &wanted.samples[..wanted.samples.len() - 5]);
@@ -425,7 +436,9 @@ proptest! {
             lines.iter().for_each(|(group, _)| *sizes.entry(*group).or_default() += 1);
             prop_assert!(exposed.len() <= limit as usize);
             prop_assert!(lines.len() > limit as usize || exposed.len() == lines.len());
-            prop_assert!(sizes.keys().all(|one| admitted.contains(one) || !known.contains(one)));
+            prop_assert!(
+                sizes.keys().all(|group| admitted.contains(group) || !known.contains(group))
+            );
             let dropped = value(&record, "scrape_series_limit_samples_dropped");
             prop_assert_eq!(dropped as usize, lines.len() - exposed.len());
             ever_sent.extend(exposed.iter().map(|(series, ..)| series.clone()));

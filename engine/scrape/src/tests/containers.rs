@@ -47,7 +47,7 @@ fn scrape_both(h: &mut Harness, model: &mut Model, body: &str) -> Record {
 /// Scrapes a page until it is compacted, and then once without the rules, for which its text is
 /// rebuilt. Returns the bytes that were kept for each line, and the runs of the record.
 fn compacted(containers: u64, rules: &[Rule<'_>]) -> (usize, Box<[Run]>) {
-    let mut h = Harness::with(|own| own.metric_relabel_configs = relabel(rules));
+    let mut h = Harness::with(|scrape_rules| scrape_rules.metric_relabel_configs = relabel(rules));
     let mut model = Model::new(h.state.target().clone(), h.state.rules.clone());
     let body = |now_ms: i64| {
         let all = (0..containers).map(|n| (n, now_ms - n as i64, n as u8));
@@ -58,7 +58,8 @@ fn compacted(containers: u64, rules: &[Rule<'_>]) -> (usize, Box<[Run]>) {
         scrape_both(&mut h, &mut model, &body);
         h.tables.sweep();
     }
-    let (memory, runs) = (h.tables.memory_use(), h.take_scrape().layout.runs.clone());
+    let memory = h.tables.memory_use();
+    let runs = h.take_scrape().layout.runs.clone();
     assert_eq!(memory.text_bytes, 0);
     let other = Arc::new(ScrapeRules {
         honor_labels: true,
@@ -81,7 +82,9 @@ fn a_containers_ids_are_kept_once_and_are_read_in_place_if_that_happens_often() 
         let exposed = &runs[..runs.len() - 1];
         for run in (0..9).flat_map(|_| exposed) {
             run.block.labels.get();
-            (run.block.labels).compress(ringscrape_wal::definition::Prefer::Size);
+            run.block
+                .labels
+                .compress(ringscrape_wal::definition::Prefer::Size);
         }
         assert!(exposed.iter().all(|run| run.block.labels.table().is_some()));
     }

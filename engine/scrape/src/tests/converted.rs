@@ -31,7 +31,8 @@ fn in_windows(
     let report = h.report(body);
     let reader = BodyReader::begin(&mut h.tables, &h.state, h.dialect);
     let outcome = run(reader, &mut h.tables, &mut h.state, body, &report, windows);
-    let (sides, error) = (outcome.sides.clone().unwrap_or_default(), place(&outcome));
+    let sides = outcome.sides.clone().unwrap_or_default();
+    let error = place(&outcome);
     (h.record(outcome), *sides, error)
 }
 
@@ -69,11 +70,17 @@ fn lines_become_histograms_and_start_timestamps_in_any_windows() {
         ]
     );
     assert_eq!(record.samples[1].2, 900_000);
-    assert!(sides.histograms.iter().map(|one| one.index).eq([0, 1, 3]));
-    let exemplars = sides.exemplars.iter().map(|one| one.timestamp_ms);
+    assert!(
+        sides
+            .histograms
+            .iter()
+            .map(|bytes| bytes.index)
+            .eq([0, 1, 3])
+    );
+    let exemplars = sides.exemplars.iter().map(|exemplar| exemplar.timestamp_ms);
     assert!(exemplars.eq([10_000, 20_000]));
     let starts = sides.start_timestamps.iter();
-    let starts = starts.map(|one| (one.index, one.timestamp_ms));
+    let starts = starts.map(|timestamp| (timestamp.index, timestamp.timestamp_ms));
     assert!(starts.eq([(0, 5_000), (4, 6_500)]));
     for size in 1..60 {
         let mut h = converting(false);
@@ -86,12 +93,12 @@ fn lines_become_histograms_and_start_timestamps_in_any_windows() {
 #[test]
 fn buckets_are_sorted_and_completed_or_found_wrong() {
     let form = |buckets: &[(f64, f64)], count| {
-        let classic = crate::protobuf::nhcb::Classic {
+        let classic = crate::protobuf::nhcb::ClassicHistogram {
             buckets: buckets.to_vec(),
             count,
             sum: 1.0,
         };
-        classic.log_form(false, 4).ok()
+        classic.encode_for_wal(false, 4).ok()
     };
     let plain = form(&[(1.0, 1.0), (2.0, 3.0), (f64::INFINITY, 3.0)], Some(3.0));
     assert!(plain.is_some());

@@ -18,7 +18,7 @@ struct Trio {
     matched: TargetState,
     parsed: TargetState,
     model: Model,
-    /// Whether series are sorted by object for the log (see `regroup`). If so, only the samples of
+    /// Whether series are sorted by object for the WAL (see `regroup`). If so, only the samples of
     /// one series keep their order from the body.
     is_regrouped: bool,
 }
@@ -122,7 +122,8 @@ impl Trio {
                 .chain([rest])
                 .collect::<Vec<_>>()
         };
-        let (have, want) = (lines(&record), lines(want));
+        let have = lines(&record);
+        let want = lines(want);
         let only = |a: &[String], b: &[String]| {
             let lines = a.iter().filter(|line| !b.contains(line));
             lines.cloned().collect::<Vec<_>>().join("\n  ")

@@ -4,10 +4,11 @@ use super::*;
 use ringscrape_exposition::protobuf::{put_bytes, put_varint};
 
 /// Feeds windows of 1,000 lines, up to `lines`, and stops where a shard would.
-fn read(h: &mut Harness, lines: u32, line: impl Fn(u32) -> String) -> (Option<Excess>, u32) {
+fn read(h: &mut Harness, lines: u32, line: impl Fn(u32) -> String) -> (Option<AbortReason>, u32) {
     let report = h.report(b"");
     let mut reader = BodyReader::begin(&mut h.tables, &h.state, h.dialect);
-    let (mut excess, mut fed) = (None, 0);
+    let mut excess = None;
+    let mut fed = 0;
     while excess.is_none() && fed < lines {
         let window: String = (fed..fed + 1_000).map(&line).collect();
         fed += 1_000;
@@ -15,7 +16,7 @@ fn read(h: &mut Harness, lines: u32, line: impl Fn(u32) -> String) -> (Option<Ex
             reader.feed(window.as_bytes(), fed == lines),
             Ok(window.len())
         );
-        if reader.is_check_due(reader.need()) {
+        if reader.is_check_due(reader.memory_need()) {
             excess = reader.check(&mut h.tables, &mut h.state);
         }
     }
@@ -40,7 +41,7 @@ fn an_endless_body_is_cut_at_sample_limit_and_no_later_the_next_time() {
     let mut ends = Vec::new();
     for _ in 0..3 {
         let (excess, fed) = read(&mut h, 100_000, |number| long("a", number));
-        assert_eq!(excess, Some(Excess::Limit));
+        assert_eq!(excess, Some(AbortReason::Limit));
         assert!(matches!(
             error(&h),
             Some(ScrapeError::SampleLimit { limit: 1_000, .. })
@@ -56,7 +57,7 @@ fn an_endless_body_is_cut_at_a_label_limit() {
     let mut h = Harness::with(|rules| rules.label_value_length_limit = 100);
     assert_eq!(
         read(&mut h, 100_000, |n| long("a", n)).0,
-        Some(Excess::Limit)
+        Some(AbortReason::Limit)
     );
     assert!(matches!(error(&h), Some(ScrapeError::LabelLimit(_))));
 }
@@ -83,10 +84,10 @@ fn known_lines_need_no_memory() {
     let need = |h: &mut Harness| {
         let mut reader = BodyReader::begin(&mut h.tables, &h.state, h.dialect);
         reader.feed(body.as_bytes(), true).unwrap();
-        reader.need()
+        reader.memory_need()
     };
     let first = need(&mut h);
-    assert!(first.now_bytes > body.len() && first.later_bytes > 3 * body.len());
+    assert!(first.current_bytes > body.len() && first.future_bytes > 3 * body.len());
     h.scrape(&body);
     assert!(need(&mut h).peak_bytes() < 200);
     assert_eq!(h.fail().stale.len(), 100);
@@ -98,7 +99,9 @@ fn known_lines_need_no_memory() {
 
 #[test]
 fn a_small_message_asks_before_it_expands() {
-    let (mut label, mut metric, mut body) = (Vec::new(), Vec::new(), Vec::new());
+    let mut label = Vec::new();
+    let mut metric = Vec::new();
+    let mut body = Vec::new();
     put_bytes(&mut label, 1 << 3 | 2, b"l");
     put_bytes(&mut label, 2 << 3 | 2, &[b'x'; 1_000]);
     put_bytes(&mut metric, 1 << 3 | 2, &label);
@@ -116,8 +119,8 @@ fn a_small_message_asks_before_it_expands() {
         false
     });
     assert!(
-        fed.is_err() && asked[0].later_bytes > 5_000_000,
+        fed.is_err() && asked[0].future_bytes > 5_000_000,
         "{asked:?}"
     );
-    assert!(reader.need().now_bytes < 2 * body.len());
+    assert!(reader.memory_need().current_bytes < 2 * body.len());
 }

@@ -17,7 +17,8 @@ fn a_change_does_not_read_the_labels_of_other_series() {
             let body = format!("{others}pod{{n=\"{pod}\"}} 1\n{repeated}");
             let report = h.report(body.as_bytes());
             let reader = BodyReader::begin(&mut h.tables, &h.state, h.dialect);
-            let (tables, state) = (&mut h.tables, &mut h.state);
+            let tables = &mut h.tables;
+            let state = &mut h.state;
             let outcome = differential::run(reader, tables, state, body.as_bytes(), &report, &[]);
             assert_eq!(outcome.stats.stale_markers, pod.min(1));
             if pod == 0 {
@@ -26,7 +27,9 @@ fn a_change_does_not_read_the_labels_of_other_series() {
             }
         }
         // Labels that are read again and again are kept in a larger form.
-        let read = (blocks.iter()).filter(|(bytes, block)| block.labels.memory_bytes() > *bytes);
+        let read = blocks
+            .iter()
+            .filter(|(bytes, block)| block.labels.memory_bytes() > *bytes);
         assert!(blocks[0].1.labels.is_compressed() && blocks[0].1.labels.table().is_none());
         assert!(blocks.len() >= 20 && read.count() <= 2);
     }

@@ -7,7 +7,7 @@ use ringscrape_model::job_options::{JobOptions, SeriesOptions};
 fn harness(change: impl FnOnce(&mut SeriesOptions)) -> Harness {
     let mut options = JobOptions::default();
     change(&mut options.series);
-    Harness::new(ScrapeRules::default().with_settings(|own| own.options = options))
+    Harness::new(ScrapeRules::default().with_settings(|settings| settings.options = options))
 }
 
 fn series(record: &Record) -> Vec<String> {
@@ -38,7 +38,8 @@ fn bounds_keep_their_spelling() {
 #[test]
 fn reserved_labels_go_and_conflicting_ones_are_renamed() {
     let mut harness = harness(|options| {
-        (options.drop_reserved_labels, options.rename_conflicts) = (true, true);
+        options.drop_reserved_labels = true;
+        options.rename_conflicts = true;
         options.external_names = vec!["dc".to_owned()];
     });
     let body = "a{__x=\"1\"} 1\nb{dc=\"1\"} 1\nc{job=\"1\",exported_job=\"2\"} 1\nup 0\nd 1\n";
@@ -138,10 +139,8 @@ fn a_long_target_label_yields_to_an_external_one_under_rules_too() {
         metric_relabel_configs: relabel(&[(Action::Drop, &["job"], "x", "", "$1")]),
         ..ScrapeRules::default()
     };
-    let (mut h, long) = (
-        Harness::new(rules.with_settings(|own| own.options = options)),
-        "j".repeat(1_500),
-    );
+    let mut h = Harness::new(rules.with_settings(|settings| settings.options = options));
+    let long = "j".repeat(1_500);
     h.state = TargetState::new(target(1, &[("job", &long)]), h.state.rules.clone());
     let labels = &h.scrape("a 1\n").samples[0].0;
     assert_eq!(

@@ -114,7 +114,8 @@ fn unlike_targets_share_their_comments_until_they_go() {
 #[test]
 fn text_comes_back_once_many_targets_share_it() {
     let mut h = Harness::new(ScrapeRules::default());
-    let (body, mut states) = (pods(0..5), Vec::new());
+    let body = pods(0..5);
+    let mut states = Vec::new();
     let mut hashed_with = |targets: usize| {
         while states.len() < targets {
             h.scrape(&body);
@@ -125,7 +126,7 @@ fn text_comes_back_once_many_targets_share_it() {
         for _ in 0..3 {
             h.tables.sweep();
             let scratch = h.tables.take_scratch();
-            h.tables.give_scratch(scratch);
+            h.tables.return_scratch(scratch);
         }
         let memory = h.tables.memory_use();
         (memory.hashed_blocks > 0, memory.text_bytes > 0)
@@ -156,7 +157,8 @@ fn a_large_body_that_many_targets_share_keeps_its_text_when_another_comes() {
 #[test]
 fn blocks_with_different_lines_share_their_comments() {
     let mut h = Harness::new(ScrapeRules::default());
-    let (help, mut states) = ("h".repeat(10_000), Vec::new());
+    let help = "h".repeat(10_000);
+    let mut states = Vec::new();
     for key in 0..10 {
         let lines = (0..=key).map(|line| format!("a{{host=\"{key}\",line=\"{line}\"}} 1\n"));
         h.scrape(&format!("# HELP a {help}\n{}", String::from_iter(lines)));

@@ -80,8 +80,10 @@ fn labels(pairs: &[(&str, &str)]) -> Labels {
 /// saves anything.
 fn regroup_everything(tables: &mut Tables) {
     let regrouping = &mut tables.regrouping;
-    (regrouping.series_min, regrouping.near) = (2, 1);
-    (regrouping.gain_min, regrouping.block_len) = (-1_000, 7);
+    regrouping.series_min = 2;
+    regrouping.near_distance_max = 1;
+    regrouping.saving_min_bytes = -1_000;
+    regrouping.block_len = 7;
 }
 
 /// One target scraped every `STEP_MS`.
@@ -145,7 +147,7 @@ impl Harness {
         record
     }
 
-    /// Converts the last outcome to a log record.
+    /// Converts the last outcome to a WAL record.
     fn take_scrape(&mut self) -> Scrape {
         let outcome = self.last.take().expect("a scrape");
         Scrape {

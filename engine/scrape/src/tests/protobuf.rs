@@ -208,7 +208,7 @@ fn exemplars_of_native_histograms_are_their_own_and_in_order_of_time() {
     let found: Vec<_> = sides
         .exemplars
         .iter()
-        .map(|one| (&*one.labels[0].1, one.timestamp_ms))
+        .map(|exemplar| (&*exemplar.labels[0].1, exemplar.timestamp_ms))
         .collect();
     assert_eq!(found, [("y", 60_005), ("x", 70_005)]);
     assert_eq!(logged(&sides.histograms[0].bytes).hint, 3);
@@ -226,7 +226,10 @@ fn an_exemplar_of_a_native_histogram_is_sent_once() {
             histogram.inner(16, exemplar(name, 1.0, Some(*at_s)))
         });
         let record = harness.scrape_bytes(histogram_family(histogram));
-        let labels = record.exemplars.iter().map(|one| one.1[0].1.clone());
+        let labels = record
+            .exemplars
+            .iter()
+            .map(|exemplar| exemplar.1[0].1.clone());
         labels.collect()
     };
     assert_eq!(names(&[("a", 50), ("b", 60), ("c", 70)]), ["a", "b", "c"]);

@@ -65,7 +65,8 @@ fn write(one: &Both, now_ms: i64) -> (Vec<u8>, String) {
         String::new()
     };
     let shown = |value| exemplar("e", value, None);
-    let (mut lines, mut exemplars) = (Vec::new(), Vec::new());
+    let mut lines = Vec::new();
+    let mut exemplars = Vec::new();
     let (kind, metric) = match one.family {
         0 => {
             let mut counter = new().double(1, value);
@@ -130,9 +131,10 @@ proptest! {
         let mut harness = harness(rules.clone());
         let mut model = model::Model::new(harness.state.target().clone(), Arc::new(rules));
         for metrics in scrapes {
-            let (mut body, mut text) = (Vec::new(), String::new());
-            for one in &metrics {
-                let written = write(one, harness.now_ms + STEP_MS);
+            let mut body = Vec::new();
+let mut text = String::new();
+            for pair in &metrics {
+                let written = write(pair, harness.now_ms + STEP_MS);
                 body.extend_from_slice(&written.0);
                 text.push_str(&written.1);
             }

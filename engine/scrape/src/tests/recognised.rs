@@ -69,19 +69,19 @@ fn in_families(metrics: &[Metric]) -> impl Iterator<Item = &[Metric]> {
 }
 
 fn as_protobuf(metrics: &[Metric], now_ms: i64) -> Vec<u8> {
-    let write = |one: &Metric| {
-        let value = one.count as f64;
-        let started = |message: Message, field| match one.start_s {
+    let write = |metric: &Metric| {
+        let value = metric.count as f64;
+        let started = |message: Message, field| match metric.start_s {
             Some(seconds) => message.inner(field, new().number(1, seconds)),
             None => message,
         };
-        let shown = |message: Message, field| match one.style {
-            1 => message.inner(field, exemplar("e", value, Some(one.count))),
+        let shown = |message: Message, field| match metric.style {
+            1 => message.inner(field, exemplar("e", value, Some(metric.count))),
             _ => message,
         };
-        let bounds = BOUNDS[one.bounds].iter();
-        let totals = new().number(1, one.count).double(2, value / 4.0);
-        let (field, values) = match FAMILIES[one.family].1 {
+        let bounds = BOUNDS[metric.bounds].iter();
+        let totals = new().number(1, metric.count).double(2, value / 4.0);
+        let (field, values) = match FAMILIES[metric.family].1 {
             COUNTER => (3, started(shown(new().double(1, value), 2), 3)),
             GAUGE => (2, new().double(1, value)),
             SUMMARY => {
@@ -89,34 +89,36 @@ fn as_protobuf(metrics: &[Metric], now_ms: i64) -> Vec<u8> {
                     |all: Message, at: &f64| all.inner(3, new().double(1, *at).double(2, value));
                 (4, started(bounds.fold(totals, add), 4))
             }
-            _ if one.style == 2 => (7, started(super::protobuf::both(), 15)),
+            _ if metric.style == 2 => (7, started(super::protobuf::both(), 15)),
             _ => {
-                let add = |all: Message, at: &f64| all.inner(3, shown(bucket(*at, one.count), 3));
+                let add =
+                    |all: Message, at: &f64| all.inner(3, shown(bucket(*at, metric.count), 3));
                 (7, started(bounds.fold(totals, add), 15))
             }
         };
-        let labels = [("l", &*label(one.label))];
-        match one.style {
+        let labels = [("l", &*label(metric.label))];
+        match metric.style {
             3 => new().inner(field, values).labels(&labels),
             4 => new()
                 .labels(&labels)
                 .inner(field, values)
                 .number(6, now_ms as u64),
-            5 if one.count.is_multiple_of(8) => new().labels(&[("", "invalid")]),
+            5 if metric.count.is_multiple_of(8) => new().labels(&[("", "invalid")]),
             _ => new().labels(&labels).inner(field, values),
         }
     };
     let whole = |metrics: &[Metric]| {
         let (name, kind, _) = FAMILIES[metrics[0].family];
         let head = new().bytes(1, name).bytes(2, metrics[0].help.to_string());
-        let add = |family: Message, one| family.inner(4, write(one));
+        let add = |family: Message, metric| family.inner(4, write(metric));
         delimited(metrics.iter().fold(head.number(3, kind), add))
     };
     in_families(metrics).flat_map(whole).collect()
 }
 
 fn as_text(metrics: &[Metric], dialect: Dialect, now_ms: i64) -> Vec<u8> {
-    let (mut out, is_open) = (String::new(), dialect == Dialect::OpenMetrics);
+    let mut out = String::new();
+    let is_open = dialect == Dialect::OpenMetrics;
     for metrics in in_families(metrics) {
         let (name, kind, word) = FAMILIES[metrics[0].family];
         // Without a TYPE line, the lines belong to the family before.
@@ -124,16 +126,16 @@ fn as_text(metrics: &[Metric], dialect: Dialect, now_ms: i64) -> Vec<u8> {
             0 => writeln!(out, "# TYPE {name} {word}").unwrap(),
             _ => writeln!(out, "# HELP {name} Help.").unwrap(),
         }
-        for one in metrics {
+        for metric in metrics {
             let mut line = |suffix: &str, bound: String, value: u64| {
-                let label = format!("l=\"{}\"", label(one.label));
+                let label = format!("l=\"{}\"", label(metric.label));
                 let mut labels = vec![label, bound];
                 labels.retain(|label| !label.is_empty());
-                if one.style == 3 && suffix == "_bucket" {
+                if metric.style == 3 && suffix == "_bucket" {
                     labels.reverse();
                 }
                 write!(out, "{name}{suffix}{{{}}} {value}", labels.join(",")).unwrap();
-                match (one.style, is_open) {
+                match (metric.style, is_open) {
                     (1, true) => write!(out, " # {{id=\"e\"}} 1 {value}").unwrap(),
                     (4, true) => write!(out, " {}", now_ms / 1000).unwrap(),
                     (4, false) => write!(out, " {now_ms}").unwrap(),
@@ -142,12 +144,12 @@ fn as_text(metrics: &[Metric], dialect: Dialect, now_ms: i64) -> Vec<u8> {
                 }
                 out.push('\n');
             };
-            let bounds = BOUNDS[one.bounds].iter();
+            let bounds = BOUNDS[metric.bounds].iter();
             match kind {
-                COUNTER => line("_total", String::new(), one.count),
-                GAUGE => line("", String::new(), one.count),
+                COUNTER => line("_total", String::new(), metric.count),
+                GAUGE => line("", String::new(), metric.count),
                 SUMMARY => bounds.for_each(|at| line("", format!("quantile=\"{at}\""), 1)),
-                _ => bounds.for_each(|at| line("_bucket", format!("le=\"{at}\""), one.count)),
+                _ => bounds.for_each(|at| line("_bucket", format!("le=\"{at}\""), metric.count)),
             }
             if matches!(kind, SUMMARY | HISTOGRAM) {
                 line("_sum", String::new(), 3);
@@ -155,10 +157,10 @@ fn as_text(metrics: &[Metric], dialect: Dialect, now_ms: i64) -> Vec<u8> {
                 line(
                     "_count",
                     String::new(),
-                    if one.style == 6 { 0 } else { one.count },
+                    if metric.style == 6 { 0 } else { metric.count },
                 );
             }
-            if let Some(seconds) = one.start_s.filter(|_| kind != GAUGE) {
+            if let Some(seconds) = metric.start_s.filter(|_| kind != GAUGE) {
                 line("_created", String::new(), seconds);
             }
         }
@@ -225,7 +227,7 @@ proptest! {
         mut first in prop::collection::vec(metric(), 1..16),
         steps in prop::collection::vec((0..2_usize, step(), 1..400_usize), 1..24),
     ) {
-        first.sort_by_key(|one| one.family);
+        first.sort_by_key(|other_metric| other_metric.family);
         // Two targets with settings of their own share the blocks, and so what these remember.
         let mut tables = Tables::new();
         let mut targets = choices.map(|choice| (Twins::new(rules(choice)), first.clone()));
@@ -233,7 +235,9 @@ proptest! {
         for (which, step, window) in warm_up.into_iter().chain(steps) {
             let (twins, metrics) = &mut targets[which];
             match step {
-                Step::Values => metrics.iter_mut().for_each(|one| one.count += 61),
+                Step::Values => {
+                    metrics.iter_mut().for_each(|other_metric| other_metric.count += 61)
+                }
                 Step::Insert(at, metric) => metrics.insert(at.index(metrics.len()), metric),
                 Step::Remove(_) if metrics.len() == 1 => {}
                 Step::Remove(at) => drop(metrics.remove(at.index(metrics.len()))),
@@ -289,7 +293,7 @@ fn only_new_bytes_are_decoded() {
             let body = write(&page(count, labels), dialect, now_ms);
             let mut reader = BodyReader::begin(&mut tables, state, dialect);
             reader.feed(&body, true).unwrap();
-            let decoded = reader.decoded();
+            let decoded = reader.decoded_lines();
             let outcome = reader.finish(&mut tables, state, &report_at(now_ms, &body));
             assert_eq!(outcome.error, None);
             decoded

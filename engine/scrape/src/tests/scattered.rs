@@ -13,7 +13,8 @@ const LIFE: usize = 10;
 fn body(round: usize, extra: impl Fn(usize, &str) -> String) -> String {
     let mut body = String::new();
     for line in 0..LINES {
-        let (family, id) = (line / 8, (round + line % LIFE) / LIFE);
+        let family = line / 8;
+        let id = (round + line % LIFE) / LIFE;
         if line % 8 == 0 {
             writeln!(body, "# TYPE f{family} histogram").ok();
         }
@@ -30,7 +31,10 @@ fn each_line_is_stored_once_and_the_record_has_few_runs() {
     for round in 0..3 * LIFE {
         h.scrape(&body(round, |_, _| String::new()));
         let runs = &h.last.as_ref().unwrap().layout.runs;
-        blocks.extend((runs.iter()).map(|run| (run.block.id, run.block.labels.count())));
+        blocks.extend(
+            runs.iter()
+                .map(|run| (run.block.id, run.block.labels.count())),
+        );
         assert!(
             round < 2 * LIFE || runs.len() <= 2 * LIFE + 1,
             "{}",

@@ -27,9 +27,9 @@ fn dropped_lines_of_a_large_body_need_less_than_their_text() {
     for number in 0..2_500 {
         let line = format!("a{{n=\"{number:04000}\"}} 1\n");
         reader.feed(line.as_bytes(), false).unwrap();
-        if reader.is_check_due(reader.need()) {
+        if reader.is_check_due(reader.memory_need()) {
             assert_eq!(reader.check(&mut h.tables, &mut h.state), None);
-            needs.push(reader.need().peak_bytes());
+            needs.push(reader.memory_need().peak_bytes());
         }
     }
     assert!(needs[needs.len() - 1] < 1 << 20, "{needs:?}");
@@ -56,10 +56,10 @@ fn a_limit_on_series_does_not_keep_the_text_of_dropped_lines() {
             for line in &lines {
                 window.extend(line.bytes());
                 window.drain(..reader.feed(&window, false).unwrap());
-                if reader.is_check_due(reader.need()) {
+                if reader.is_check_due(reader.memory_need()) {
                     assert_eq!(reader.check(&mut h.tables, &mut h.state), None);
                 }
-                assert!(reader.need().now_bytes < 12 << 20, "{limit}");
+                assert!(reader.memory_need().current_bytes < 12 << 20, "{limit}");
             }
             reader.feed(&window, true).unwrap();
             let report = h.report(b"");
@@ -109,7 +109,8 @@ proptest! {
             1..5,
         ),
     ) {
-        let rules = |regex: &str| rules(regex).with_settings(|own| own.types_each_block = is_typed);
+        let rules = |regex: &str| rules(regex)
+            .with_settings(|settings| settings.types_each_block = is_typed);
         let mut h = Harness::new(rules("f0.*"));
         if is_regrouped {
             regroup_everything(&mut h.tables);
@@ -117,9 +118,10 @@ proptest! {
         let mut model = Model::new(h.state.target().clone(), h.state.rules.clone());
         for (families, event) in steps {
             let mut reader = BodyReader::begin(&mut h.tables, &h.state, h.dialect);
-            let (mut body, mut read) = (String::new(), 0);
-            for one in families {
-                body += &family(one);
+            let mut body = String::new();
+let mut read = 0;
+            for spec in families {
+                body += &family(spec);
                 read += reader.feed(&body.as_bytes()[read..], false).unwrap();
                 reader.seal(&mut h.tables, &mut h.state);
             }

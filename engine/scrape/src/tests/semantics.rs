@@ -39,7 +39,9 @@ fn a_series_continues_when_a_label_moves_between_target_and_body() {
 #[test]
 fn bounds_keep_the_spelling_that_they_were_first_seen_with() {
     let mut h = Harness::new(ScrapeRules::default());
-    let (kind, one, two) = ("# TYPE a histogram\n", "a{le=\"1\"} 1\n", "a{le=\"2\"} 1\n");
+    let kind = "# TYPE a histogram\n";
+    let one = "a{le=\"1\"} 1\n";
+    let two = "a{le=\"2\"} 1\n";
     let steps: [(&[&str], &[&str], f64); 6] = [
         (&[kind, one], &["a{le=1.0}"], 1.0),
         (&[one, two], &["a{le=1.0}", "a{le=2}"], 1.0),

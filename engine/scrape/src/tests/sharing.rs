@@ -38,13 +38,17 @@ fn described(h: &Harness) -> BTreeSet<String> {
 #[test]
 fn hosts_that_each_lack_another_line_keep_only_their_own() {
     let mut h = Harness::new(ScrapeRules::default());
-    let (mut states, mut blocks) = (Vec::new(), BTreeSet::new());
+    let mut states = Vec::new();
+    let mut blocks = BTreeSet::new();
     for key in 0..DEVICES as u64 {
         states.push(std::mem::replace(&mut h.state, host(key)));
         let copies = |_, device| usize::from(device == 0 || device != key as usize);
         h.scrape(&body(key, copies, |_| true));
         let runs = &h.last.as_ref().unwrap().layout.runs;
-        blocks.extend((runs.iter()).map(|run| (run.block.id, run.block.labels.count())));
+        blocks.extend(
+            runs.iter()
+                .map(|run| (run.block.id, run.block.labels.count())),
+        );
     }
     // Which lines are indexed depends on a random key, so now and then a block is not found.
     let kept: u32 = blocks.iter().map(|(_, len)| len).sum();
@@ -74,7 +78,8 @@ fn the_metadata_of_lines_that_differ_between_hosts_is_kept_once_and_freed_with_t
     let bytes = h.tables.memory_use().derived_bytes;
     assert!((2 * help.len()..5 * help.len()).contains(&bytes), "{bytes}");
 
-    (h.state, h.last) = (host(0), None);
+    h.state = host(0);
+    h.last = None;
     drop(states);
     h.tables.sweep();
     assert_eq!(h.tables.memory_use().derived_bytes, 0);
@@ -110,7 +115,7 @@ fn changed_metadata_replaces_the_old() {
             let _first = std::mem::replace(&mut matched.state, host(2));
             matched.scrape(&body(old));
             assert_eq!(
-                Vec::from_iter(families(&matched).iter().map(|it| &*it.help)),
+                Vec::from_iter(families(&matched).iter().map(|family| &*family.help)),
                 ["Old."]
             );
         }
@@ -119,7 +124,8 @@ fn changed_metadata_replaces_the_old() {
 
 /// How many series are stored for four new hosts that each lack another hundredth of `count`.
 fn kept_of_four(h: &mut Harness, count: u64) -> u32 {
-    let (mut states, mut blocks) = (Vec::new(), BTreeSet::new());
+    let mut states = Vec::new();
+    let mut blocks = BTreeSet::new();
     for key in 0..4 {
         states.push(std::mem::replace(&mut h.state, host(key)));
         let lines = (0..count).filter(|line| line % 100 != key);
@@ -127,7 +133,10 @@ fn kept_of_four(h: &mut Harness, count: u64) -> u32 {
             lines.map(|line| format!("m{{n=\"{line}\"}} 1\n")),
         ));
         let runs = &h.last.as_ref().unwrap().layout.runs;
-        blocks.extend((runs.iter()).map(|run| (run.block.id, run.block.labels.count())));
+        blocks.extend(
+            runs.iter()
+                .map(|run| (run.block.id, run.block.labels.count())),
+        );
     }
     blocks.iter().map(|(_, len)| len).sum()
 }
@@ -140,7 +149,8 @@ fn hosts_with_10_000_series_share_them_too() {
 
 #[test]
 fn large_bodies_that_share_nothing_leave_room_for_small_ones() {
-    let (mut h, mut states) = (Harness::new(ScrapeRules::default()), Vec::new());
+    let mut h = Harness::new(ScrapeRules::default());
+    let mut states = Vec::new();
     for key in 10..14 {
         states.push(std::mem::replace(&mut h.state, host(key)));
         let lines = (0..16_000).map(|line| format!("own{key}{{n=\"{line}\"}} 1\n"));
@@ -164,7 +174,8 @@ fn testing_rules() -> Arc<ScrapeRules> {
 #[test]
 fn hosts_share_their_series_if_rules_that_test_their_labels_give_equal_results() {
     for regroups in [false, true] {
-        let (mut h, mut states) = (Harness::new(ScrapeRules::default()), Vec::new());
+        let mut h = Harness::new(ScrapeRules::default());
+        let mut states = Vec::new();
         if regroups {
             regroup_everything(&mut h.tables);
         }
@@ -175,7 +186,7 @@ fn hosts_share_their_series_if_rules_that_test_their_labels_give_equal_results()
             h.tables.sweep();
             BTreeSet::from_iter(h.state.blocks().iter().map(|block| block.id))
         });
-        let is_shared = blocks.each_ref().map(|own| *own == blocks[0]);
+        let is_shared = blocks.each_ref().map(|block| *block == blocks[0]);
         assert_eq!(is_shared, [true, false, false, true, true]);
         let all = h.tables.memory_use().derived_blocks;
         states.clear();
@@ -223,8 +234,9 @@ proptest! {
         let mut ever = vec![BTreeSet::new(); 4];
         for (key, changes, without_help, chore) in steps {
             let copies = |family, device| {
-                let mut found = changes.iter().filter(|it| it.0 == family);
-                found.find(|it| [device, DEVICES].contains(&it.1)).map_or(1, |it| it.2)
+                let mut found = changes.iter().filter(|change| change.0 == family);
+                found.find(|change| [device, DEVICES].contains(&change.1))
+                    .map_or(1, |change| change.2)
             };
             let body = body(key as u64, copies, |family| family != without_help);
             let report = report_at(h.now_ms + STEP_MS, body.as_bytes());
@@ -270,7 +282,7 @@ fn for_otlp_a_family_is_also_declared_under_the_name_that_rules_give_it() {
     let mut h = Harness::new(rules.clone());
     h.scrape(page);
     assert_eq!(Vec::from_iter(described(&h)), ["old_c", "old_s"]);
-    let mut h = Harness::new(rules.with_settings(|own| own.types_each_block = true));
+    let mut h = Harness::new(rules.with_settings(|settings| settings.types_each_block = true));
     h.scrape(page);
     assert_eq!(Vec::from_iter(described(&h)), ["c", "old_c", "old_s", "s"]);
 }

@@ -16,7 +16,10 @@ fn rules(for_otlp: bool) -> ScrapeRules {
         ]),
         ..ScrapeRules::default()
     };
-    rules.with_settings(|own| (own.feeds_otlp, own.types_each_block) = (for_otlp, for_otlp))
+    rules.with_settings(|settings| {
+        settings.feeds_otlp = for_otlp;
+        settings.types_each_block = for_otlp;
+    })
 }
 
 fn body(kind: &str, pods: Range<u32>) -> String {
@@ -24,7 +27,8 @@ fn body(kind: &str, pods: Range<u32>) -> String {
         let line = |pod| format!("{name}{{pod=\"{pod:040}\"}} 1\n");
         String::from_iter(pods.clone().map(line))
     };
-    let (c, h) = (lines("old_c"), lines("h_count"));
+    let c = lines("old_c");
+    let h = lines("h_count");
     format!("# TYPE old_c {kind}\n{c}# TYPE h histogram\n{h}")
 }
 
@@ -39,7 +43,8 @@ fn mixed_body(kind: &str, pods: Range<u32>) -> String {
 /// Asserts the types of `c` and `h` in each block that has a sample or a marker of theirs.
 #[track_caller]
 fn assert_types(h: &Harness, expected: [FamilyKind; 2]) {
-    let (last, mut seen) = (h.last.as_ref().unwrap(), [false; 2]);
+    let last = h.last.as_ref().unwrap();
+    let mut seen = [false; 2];
     for run in last.layout.runs.iter().chain(&last.stale) {
         let labels = run.block.labels.get();
         for entry in run.from..run.to {
@@ -49,9 +54,12 @@ fn assert_types(h: &Harness, expected: [FamilyKind; 2]) {
                 b"h_count" => (1, "h"),
                 _ => continue,
             };
-            let family = run.block.all_families().find(|one| *one.name == *name);
+            let family = run
+                .block
+                .all_families()
+                .find(|family| *family.name == *name);
             assert_eq!(
-                family.map_or(Unknown, |one| one.kind),
+                family.map_or(Unknown, |family| family.kind),
                 expected[at],
                 "{name}"
             );
@@ -169,9 +177,12 @@ fn assert_families(h: &Harness, has_help: bool) {
         for entry in run.from..run.to {
             let mut own = constant_labels(&labels.bytes[labels.entry(entry).0]);
             let series = own.next().unwrap().1;
-            if let Some((_, name, kind)) = SERIES.iter().find(|it| it.0.as_bytes() == series) {
-                let family = run.block.all_families().find(|one| *one.name == **name);
-                assert_eq!(family.map(|one| one.kind), Some(*kind), "{name}");
+            if let Some((_, name, kind)) = SERIES.iter().find(|row| row.0.as_bytes() == series) {
+                let family = run
+                    .block
+                    .all_families()
+                    .find(|family| *family.name == **name);
+                assert_eq!(family.map(|family| family.kind), Some(*kind), "{name}");
                 assert!(!has_help || &*family.unwrap().help == "text", "{name}");
             }
         }
@@ -194,7 +205,8 @@ proptest! {
         step in prop::sample::select(&[7, 200, 100_000][..]),
         is_open_metrics: bool,
     ) {
-        let (mut h, mut has_help) = (Harness::new(limited(limit, rules(true))), true);
+        let mut h = Harness::new(limited(limit, rules(true)));
+let mut has_help = true;
         for (lines, others) in pages {
             let mut body = page(&lines, comments, others);
             if is_open_metrics {
@@ -214,7 +226,7 @@ proptest! {
 }
 
 #[test]
-fn the_comments_of_refused_families_take_little_memory_and_stay_out_of_the_log() {
+fn the_comments_of_refused_families_take_little_memory_and_stay_out_of_the_wal() {
     let mut h = Harness::new(limited(1, rules(true)));
     h.scrape(&page(&[(0, 1)], Comments::BeforeFirstLine, 0));
     let body = page(&[(0, 0), (0, 1)], Comments::BeforeFirstLine, 1_000);
@@ -229,16 +241,18 @@ fn the_comments_of_refused_families_take_little_memory_and_stay_out_of_the_log()
 #[test]
 fn a_gauge_keeps_the_name_that_it_shares_with_a_counter_when_series_are_regrouped() {
     let lines = |name| String::from_iter((1..40).map(|n| format!("{name}{{id=\"{n:040}\"}} 1\n")));
-    let (gauge, counter) = (lines("x"), lines("x_total"));
+    let gauge = lines("x");
+    let counter = lines("x_total");
     for types_each_block in [false, true] {
-        let mut h =
-            Harness::new(rules(true).with_settings(|own| own.types_each_block = types_each_block));
+        let mut h = Harness::new(
+            rules(true).with_settings(|settings| settings.types_each_block = types_each_block),
+        );
         regroup_everything(&mut h.tables);
         h.scrape(&format!(
             "# TYPE x gauge\n{gauge}# TYPE x counter\n{counter}"
         ));
         let block = &h.last.as_ref().unwrap().layout.runs[0].block;
-        let kinds = Vec::from_iter(block.all_families().map(|own| own.kind));
+        let kinds = Vec::from_iter(block.all_families().map(|family| family.kind));
         assert_eq!(kinds, [Counter, Gauge], "the last one has the bare name");
     }
 }

@@ -9,39 +9,41 @@ use ringscrape_wal::definition::FamilyKind;
 
 /// The family of the last TYPE line.
 #[derive(Debug)]
-pub(super) struct Family {
+pub(super) struct CurrentFamily {
     dialect: Dialect,
-    converts: bool,
-    reads_starts: bool,
+    converts_histograms: bool,
+    reads_start_timestamps: bool,
     hasher: RandomState,
     kind: FamilyKind,
-    /// The key of the line that declared it, or at first a hash of the settings.
+    /// The key of the line that declared the family. Before the first TYPE line, the hash of the
+    /// settings.
     key: u64,
     /// A hash of the settings.
-    settings: u64,
-    /// The text before the value of the line that declared it, until `name` is needed.
+    settings_hash: u64,
+    /// The text before the value of the line that declared the family. It is parsed only when
+    /// `name` is needed.
     prefix: Vec<u8>,
     name: String,
     /// The labels that identify the metric of the last decoded line: `,a="b",c="d"`.
     metric: Vec<u8>,
 }
 
-impl Family {
+impl CurrentFamily {
     pub(super) fn new(
         dialect: Dialect,
         converts: bool,
-        reads_starts: bool,
+        reads_start_timestamps: bool,
         hasher: &RandomState,
     ) -> Self {
-        let settings = hasher.hash_one((converts, reads_starts));
+        let settings = hasher.hash_one((converts, reads_start_timestamps));
         Self {
             dialect,
-            converts,
-            reads_starts,
+            converts_histograms: converts,
+            reads_start_timestamps,
             hasher: hasher.clone(),
             kind: FamilyKind::Unknown,
             key: settings,
-            settings,
+            settings_hash: settings,
             prefix: Vec::new(),
             name: String::new(),
             metric: Vec::new(),
@@ -63,19 +65,23 @@ impl Family {
     fn bound_label(&self, kind: FamilyKind) -> Option<&'static str> {
         match kind {
             FamilyKind::Histogram => Some("le"),
-            FamilyKind::Summary if self.reads_starts => Some("quantile"),
-            FamilyKind::Counter if self.reads_starts => Some(""),
+            FamilyKind::Summary if self.reads_start_timestamps => Some("quantile"),
+            FamilyKind::Counter if self.reads_start_timestamps => Some(""),
             _ => None,
         }
     }
 
     #[inline]
     fn line_key(&self, prefix: &[u8], declares: bool) -> u64 {
-        let before = if declares { self.settings } else { self.key };
+        let before = if declares {
+            self.settings_hash
+        } else {
+            self.key
+        };
         self.hasher.hash_one((before, prefix))
     }
 
-    /// Whether `rest` begins with `line`, and that has the same role as before.
+    /// Whether `rest` begins with `line`, and the line has the same role as when it was decoded.
     #[inline]
     pub(super) fn recognises(&self, line: &SourceLine, rest: &[u8]) -> bool {
         let prefix = rest.get(..line.len);
@@ -85,7 +91,8 @@ impl Family {
     /// Begins the family that `line` declares, if any. `prefix` is its text before the value.
     pub(super) fn enter(&mut self, line: &SourceLine, prefix: &[u8]) {
         if let Some(kind) = line.declared {
-            (self.kind, self.key) = (kind, line.key);
+            self.kind = kind;
+            self.key = line.key;
             self.prefix.clear();
             self.prefix.extend_from_slice(prefix);
         }
@@ -109,7 +116,8 @@ impl Family {
         let declared = has_comments.then(|| declaration(self.dialect, piece.prefix));
         let declared = declared.flatten();
         let kind = declared.as_ref().map_or(self.kind, |(_, kind)| *kind);
-        let (mut role, mut metric) = (Role::Unrelated, 0);
+        let mut role = Role::Unrelated;
+        let mut metric = 0;
         if let Some(bound_label) = self.bound_label(kind)
             && let Some((name, bound)) = self.read_metric(piece.series, bound_label, labels)
         {
@@ -140,7 +148,8 @@ impl Family {
         labels: &'l mut Vec<Exposed<'a>>,
     ) -> Option<(&'l str, &'l str)> {
         exposition::sorted_labels(self.dialect, series, FamilyKind::Unknown, labels).ok()?;
-        let (mut name, mut bound) = ("", "");
+        let mut name = "";
+        let mut bound = "";
         self.metric.clear();
         for label in &*labels {
             if label.name == "__name__" {
@@ -157,10 +166,10 @@ impl Family {
 
     /// `suffix` is what follows the family's name in `name`.
     fn role(&self, suffix: Option<&str>, name: &str, bound: &str, kind: FamilyKind) -> Role {
-        if self.reads_starts && name.ends_with("_created") {
+        if self.reads_start_timestamps && name.ends_with("_created") {
             return Role::Created(suffix == Some("_created"));
         }
-        let converts = self.converts && kind == FamilyKind::Histogram;
+        let converts = self.converts_histograms && kind == FamilyKind::Histogram;
         match suffix {
             Some("_bucket") if converts => {
                 let bound = exposition::parse_float(bound).filter(|bound| !bound.is_nan());

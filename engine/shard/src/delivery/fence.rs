@@ -1,36 +1,38 @@
-//! Places a fence or a mark in any of a shard's logs.
+//! Defines fences, and finds the position of a fence or a mark in any of a shard's WALs.
 //!
-//! Both have one position for each shard of the log that made them. Segment numbers rise from one
-//! shard count to the next. So the positions lie after all records of earlier logs, and before
-//! those of later ones, and can be applied to any log.
+//! Both have one position for each shard that existed when they were made. Segment numbers rise
+//! from one shard count to the next. So the positions lie after all records of earlier shard
+//! counts, and before all records of later ones, and can be applied to any WAL.
 
 use ringscrape_wal::scrape::Position;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-/// A position after all records of any log.
-pub(super) const BEYOND: Position = Position {
+/// A position after all records of any WAL.
+pub(super) const AFTER_ALL_RECORDS: Position = Position {
     segment: u64::MAX,
     offset: 0,
 };
 
-/// Targets whose records wait for their previous owner.
+/// Holds back the records of some targets until their previous owner's samples have been sent.
 #[derive(Debug)]
 pub(super) struct Fence {
     pub(super) targets: Vec<Arc<[u64]>>,
-    /// Empty if this run has made the fence.
+    /// For each shard, the saved position from which records are held back. Empty if the fence was
+    /// made in this run.
     pub(super) from: Vec<Position>,
     pub(super) live_targets: Arc<[u64]>,
     pub(super) live_from: Position,
-    /// What lacked at the latest release.
-    pub(super) lacking: Option<Vec<String>>,
-    /// Whether the present endpoints have had that release.
+    /// The endpoints and tenants that had not acknowledged the previous owner's samples at the
+    /// latest call of `Delivery::release`.
+    pub(super) unacknowledged: Option<Vec<String>>,
+    /// Whether the latest release has been applied to the queues of the current endpoints.
     pub(super) is_applied: bool,
 }
 
 impl Fence {
     pub(super) fn all_targets(&self) -> Vec<u64> {
-        distinct(&self.targets).collect()
+        distinct_keys(&self.targets).collect()
     }
 
     pub(super) fn position_in(&self, entry: Option<usize>) -> Position {
@@ -38,14 +40,19 @@ impl Fence {
     }
 }
 
-pub(super) fn distinct(targets: &[Arc<[u64]>]) -> impl Iterator<Item = u64> {
+pub(super) fn distinct_keys(targets: &[Arc<[u64]>]) -> impl Iterator<Item = u64> {
     BTreeSet::from_iter(targets.iter().flat_map(|keys| keys.iter().copied())).into_iter()
 }
 
-/// Where a fence or a mark lies in a sealed log. `entry` is the shard that wrote the log. A log
-/// that `f3ba5ddf` has set aside may share its segment numbers with the live one. It then has no
-/// entry, and counts as older than any position. Segment 0 stands for the start of the live log.
+/// Where a fence or a mark with these `positions` lies in a sealed WAL. `entry` is the shard that
+/// wrote the WAL.
+///
+/// A WAL that release `f3ba5ddf` has sealed may share its segment numbers with the live WAL. Its
+/// `entry` is then `None`, and it counts as older than any position. Segment 0 stands for the start
+/// of the live WAL.
 pub(super) fn position_in(entry: Option<usize>, positions: &[Position]) -> Position {
     let own = entry.and_then(|shard| positions.get(shard).or(positions.first()));
-    own.copied().filter(|own| own.segment > 0).unwrap_or(BEYOND)
+    own.copied()
+        .filter(|position| position.segment > 0)
+        .unwrap_or(AFTER_ALL_RECORDS)
 }

@@ -1,5 +1,15 @@
-//! Drives the queues of all endpoints: builds requests from the shard's logs, and advances the
+//! Sends a shard's WALs to all endpoints: builds requests from the records, and advances the
 //! cursors as responses arrive.
+//!
+//! - The *live* WAL is the one that the shard appends to. A *sealed* WAL was written with an
+//!   earlier shard count, and is only read.
+//! - Each endpoint has an `EndpointSender`, which has a `Feeder` (a queue and its reader) for each
+//!   WAL.
+//! - A *fence* holds back the records of targets that were handed over to this node, until their
+//!   previous owner's samples have been sent.
+//! - A *mark* is the end of a node's WALs at a handover. The new owner waits until the records
+//!   before it are acknowledged.
+//! - An *orphan* is the backlog of a removed endpoint that no configured endpoint continues.
 
 pub mod aggregating;
 mod feeder;
@@ -7,47 +17,48 @@ mod fence;
 mod filter;
 mod line;
 mod notices;
-mod old_logs;
+mod old_wals;
 mod order;
 mod orphans;
-mod outlet;
 pub(crate) mod receivers;
 pub(crate) mod retired;
 pub mod routing;
+mod sender;
 mod succession;
 #[cfg(test)]
 mod tests;
 mod totals;
 
-pub use old_logs::{Job, JobDone};
+pub use old_wals::{OldWalJob, OldWalJobResult};
 pub use orphans::Orphans;
 
-use crate::interface::figures::{EndpointFigures, ShardFigures};
 use crate::interface::options::ShardOptions;
+use crate::interface::stats::{EndpointStats, ShardStats};
 use crate::interface::{FromShard, Link, ShardIndex};
-use crate::log::{ledger::Ledger, resting::doubt_end, shard_dir};
-use feeder::{Feeder, Waiting};
+use crate::log::{ledger::SampleLedger, resting::maybe_sent_until, shard_dir};
+use feeder::{Feeder, OlderWalsWait};
 use fence::Fence;
-use line::Line;
-use notices::Notices;
-use old_logs::OldShardLogs;
-use outlet::Outlet;
-use ringscrape_config::{Endpoint, StartAt};
+use line::PosterChannel;
+use notices::NoticeLimiter;
+use old_wals::SealedWals;
+use ringscrape_config::{EndpointConfig, StartAt};
+use ringscrape_remote_write::Now;
+use ringscrape_remote_write::internal::QueueSettings;
 use ringscrape_remote_write::internal::{
-    Books, EndpointQueue, EndpointReader, EqualEndpoints, Form, Fronts, Member,
+    EndpointQueue, EndpointReader, EqualEndpoints, Form, Registration, SampleAccounts, Watermarks,
 };
-use ringscrape_remote_write::{Now, QueueOptions};
 use ringscrape_wal::cursor::CursorSet;
 use ringscrape_wal::definition::Target;
 use ringscrape_wal::log::{EndpointCap, Loss, ShardLog};
 use ringscrape_wal::scrape::Position;
 use ringscrape_wal::storage::Storage;
 use routing::Quotas;
+use sender::EndpointSender;
 use std::collections::{BTreeMap, HashSet};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::task::{Context, Poll};
-use succession::Continued;
+use succession::CursorChange;
 use tokio::sync::mpsc;
 use tracing::error;
 
@@ -55,123 +66,128 @@ use tracing::error;
 /// applies per endpoint, to all shards together.
 const ISOLATION_REQUESTS_PER_S: f64 = 100.0;
 
-/// What the deliveries of one process share. Clones refer to the same state.
+/// The state that all `Delivery` instances of one process share. Clones refer to the same state.
 #[derive(Clone, Default)]
-pub struct Commons {
+pub struct SharedDelivery {
     quotas: Arc<Quotas>,
-    notices: Arc<Notices>,
-    pub(crate) fronts: Fronts,
+    notices: Arc<NoticeLimiter>,
+    pub(crate) watermarks: Watermarks,
     pub(crate) orphans: Arc<Orphans>,
-    /// By storage path.
-    boards: Arc<routing::Registry<PathBuf, old_logs::Board>>,
+    /// The sending progress of the sealed WALs, by storage path.
+    sealed_progress: Arc<routing::Registry<PathBuf, old_wals::SealedProgress>>,
 }
 
-/// Sends one shard's logs to all endpoints. It has no clock, thread or runtime of its own.
+/// Sends one shard's WALs to all endpoints. It has no clock, thread or runtime of its own.
 ///
 /// To drive it over a `ShardLog` that has adopted what its recovery found:
 ///
 /// 1. Call `queue_endpoints`, and then `apply_endpoints`. Requests go to each link's `Requests`,
-///    and answers are read from its channel, which needs no runtime.
-/// 2. Call `poll` after each record, answer or other call, and at the time that it returns.
+///    and responses are read from its channel, which needs no runtime.
+/// 2. Call `poll` after each record, response or other call, and at the time that it returns.
 /// 3. After each poll, run every `take_job` with `Job::run`, at once or on another thread, and pass
 ///    the result to `finish_job`.
-/// 4. Keep the order between nodes with `hold_back`, `release`, `log_end`, `lacking` and `behind`.
+/// 4. Keep the order between nodes with `hold_back`, `release`, `wal_end`, `unacknowledged` and
+///    `behind`.
 /// 5. To stop, call `flush`, poll until `may_stop`, and call `finish`.
 ///
-/// All shards of a process get clones of one `Commons`. After a change of the shard count, the new
-/// logs' segment numbers must begin above those of all earlier logs.
+/// All shards of a process get clones of one `SharedDelivery`. After a change of the shard count,
+/// the new WALs' segment numbers must begin above those of all earlier WALs.
 pub struct Delivery {
-    site: Site,
-    old_logs: OldShardLogs,
-    /// The number of missing segments that were skipped for endpoints that are gone.
-    skipped: u64,
-    outlets: Vec<Outlet>,
-    /// Those of the shard that this one has replaced.
-    earlier: retired::Counters,
+    context: QueueContext,
+    old_wals: SealedWals,
+    /// The number of missing segments that were skipped by queues that no longer exist.
+    segments_skipped: u64,
+    senders: Vec<EndpointSender>,
+    /// The final counters of earlier queues, such as those of the shard that this one has replaced.
+    earlier_counters: retired::FinalCounters,
     equal_endpoints: EqualEndpoints,
-    /// Configured endpoints that cannot be applied until the log's recovery has loaded their read
+    /// Configured endpoints that cannot be applied until the WAL's recovery has loaded their read
     /// positions.
-    links: Option<Vec<Link>>,
-    /// Keeps other backlogs waiting until all logs of this shard have queues.
-    opening: Option<Member>,
+    queued_links: Option<Vec<Link>>,
+    /// Makes the other queues that share the watermarks wait until all WALs of this shard have
+    /// queues, because these may hold older samples.
+    startup_hold: Option<Registration>,
 }
 
-/// What applies to all queues of a shard.
-struct Site {
+/// The settings and state that all queues of a shard have in common.
+struct QueueContext {
     shard: usize,
     shard_count: usize,
     storage: Arc<dyn Storage>,
     /// The shard's share of the memory limit, which its endpoints divide among them.
     memory_bytes: usize,
     endpoint_count: usize,
-    /// The live log's directory.
+    /// The live WAL's directory.
     dir: PathBuf,
-    /// Where this run began in the live log.
+    /// Where this run began in the live WAL.
     run_start: Position,
-    commons: Commons,
-    /// By the id of their handover.
+    shared: SharedDelivery,
+    /// The fences, by the id of their handover.
     fences: BTreeMap<u64, Fence>,
     keeps_refused: bool,
     is_flushing: bool,
     is_clustered: bool,
 }
 
-impl Site {
-    fn reader(&self, identity: &str, dir: &Path) -> EndpointReader {
+impl QueueContext {
+    fn new_reader(&self, identity: &str, dir: &Path) -> EndpointReader {
         let bytes = self.memory_bytes / self.endpoint_count.max(1);
-        EndpointReader::within(bytes, identity, self.storage.clone(), dir.to_owned())
+        EndpointReader::with_memory_limit(bytes, identity, self.storage.clone(), dir.to_owned())
     }
 
-    /// Makes a feeder that begins at the endpoint's cursor in the log in `dir`. No earlier run can
-    /// have sent what follows `run_start`.
-    fn feeder(
+    /// Creates a feeder that begins at the endpoint's cursor in the WAL in `dir`. No earlier run
+    /// can have sent the records from `run_start` on.
+    fn new_feeder(
         &self,
-        endpoint: &Arc<Endpoint>,
+        endpoint: &Arc<EndpointConfig>,
         form: Option<Form>,
-        (dir, cursors, run_start): (&Path, &mut CursorSet, Position),
+        dir: &Path,
+        cursors: &mut CursorSet,
+        run_start: Position,
         now: Now,
     ) -> Option<Feeder> {
         let identity = &endpoint.identity;
         let cursor = cursors.get(identity)?;
-        let options = QueueOptions {
+        let options = QueueSettings {
             endpoint: endpoint.clone(),
             low_water: cursor.low_water,
             highest_sent: cursor.highest_sent,
-            run_start: doubt_end(cursors, identity, run_start),
+            run_start: maybe_sent_until(cursors, identity, run_start),
             isolation_requests_per_s: ISOLATION_REQUESTS_PER_S / self.shard_count as f64,
         };
         let sharing = (
-            routing::seats(&self.commons.quotas, endpoint),
+            routing::tenant_permits(&self.shared.quotas, endpoint),
             self.shard_count,
         );
         let mut queue = EndpointQueue::new(options, &cursors.parts(identity), sharing, now);
-        if !queue.has_parts() {
+        if !queue.has_cursor_parts() {
             cursors.set_parts(identity, &[]);
         }
         queue.set_clustered(self.is_clustered);
-        let searches = routing::shared(&self.commons.quotas.searches, identity.clone());
-        queue.share_searches(searches, ISOLATION_REQUESTS_PER_S);
+        let searches =
+            routing::get_or_create(&self.shared.quotas.isolation_rates, identity.clone());
+        queue.share_search_limit(searches, ISOLATION_REQUESTS_PER_S);
         if let Some(form) = form {
-            queue.know_form(form);
+            queue.set_known_form(form);
         }
-        Some(Feeder::new(queue, self.reader(identity, dir)))
+        Some(Feeder::new(queue, self.new_reader(identity, dir)))
     }
 }
 
 impl Delivery {
-    /// Creates an empty set of queues. `run_start` is the log position of this run's first record.
+    /// Creates an empty set of queues. `run_start` is the WAL position of this run's first record.
     pub fn new(
         options: &ShardOptions,
         storage: Arc<dyn Storage>,
         run_start: Position,
         reports: mpsc::Sender<(ShardIndex, FromShard)>,
-        commons: Commons,
+        commons: SharedDelivery,
     ) -> Self {
-        let board = routing::shared(&commons.boards, options.storage_path.clone());
+        let board = routing::get_or_create(&commons.sealed_progress, options.storage_path.clone());
         Self {
-            opening: Some(commons.fronts.expect_more()),
-            old_logs: OldShardLogs::new(options, storage.clone(), board, reports),
-            site: Site {
+            startup_hold: Some(commons.watermarks.hold_all_backlogs()),
+            old_wals: SealedWals::new(options, storage.clone(), board, reports),
+            context: QueueContext {
                 shard: options.shard,
                 shard_count: options.shard_count,
                 storage,
@@ -179,30 +195,30 @@ impl Delivery {
                 endpoint_count: 0,
                 dir: shard_dir(&options.storage_path, options.shard),
                 run_start,
-                commons,
+                shared: commons,
                 fences: BTreeMap::new(),
                 keeps_refused: false,
                 is_flushing: false,
                 is_clustered: options.standstill_ms > 0,
             },
-            links: None,
-            skipped: 0,
-            outlets: Vec::new(),
-            earlier: BTreeMap::new(),
+            queued_links: None,
+            segments_skipped: 0,
+            senders: Vec::new(),
+            earlier_counters: BTreeMap::new(),
             equal_endpoints: EqualEndpoints::default(),
         }
     }
 
     /// See `Message::KeepRefused`.
     pub fn keep_refused(&mut self) {
-        self.site.keeps_refused = true;
+        self.context.keeps_refused = true;
     }
 
-    /// Stores a new list of endpoints until the log is recovered. The control loop sends an
+    /// Stores a new list of endpoints until the WAL is recovered. The control loop sends an
     /// endpoint's channels only once, so the channels in a list that is replaced before it was
     /// applied are carried over.
     pub fn queue_endpoints(&mut self, mut links: Vec<Link>) {
-        for before in self.links.take().into_iter().flatten() {
+        for before in self.queued_links.take().into_iter().flatten() {
             let same = |link: &&mut Link| link.endpoint.identity == before.endpoint.identity;
             if let Some(link) = links.iter_mut().find(same)
                 && link.channel.is_none()
@@ -210,72 +226,79 @@ impl Delivery {
                 link.channel = before.channel;
             }
         }
-        self.links = Some(links);
+        self.queued_links = Some(links);
     }
 
     pub(crate) fn has_queued_endpoints(&self) -> bool {
-        self.links.is_some()
+        self.queued_links.is_some()
     }
 
-    /// Applies the queued endpoints once the log has loaded the cursors of previous runs.
-    pub fn apply_endpoints(&mut self, log: &mut ShardLog, now: Now) {
-        if let Some(links) = self.links.take_if(|_| log.adopted()) {
-            self.set_endpoints(links, log, now);
+    /// Applies the queued endpoints once the WAL has loaded the cursors of previous runs.
+    pub fn apply_endpoints(&mut self, wal: &mut ShardLog, now: Now) {
+        if let Some(links) = self.queued_links.take_if(|_| wal.adopted()) {
+            self.set_endpoints(links, wal, now);
         }
     }
 
-    /// Applies the configured endpoints. The log must be recovered.
+    /// Applies the configured endpoints. The WAL must be recovered.
     ///
     /// An endpoint continues at its cursor, or at the cursor of a previous identity. A new one
-    /// starts at the beginning of the log and gets the records routed to it, or all records with
+    /// starts at the beginning of the WAL and gets the records routed to it, or all records with
     /// `start_at: oldest`. The cursor of a removed endpoint is kept for a day.
-    fn set_endpoints(&mut self, links: Vec<Link>, log: &mut ShardLog, now: Now) {
-        for outlet in &mut self.outlets {
-            outlet.update_cursor(&self.site, log, now);
+    fn set_endpoints(&mut self, links: Vec<Link>, wal: &mut ShardLog, now: Now) {
+        for sender in &mut self.senders {
+            sender.update_cursor(&self.context, wal, now);
         }
-        self.site.endpoint_count = links.len();
-        let start = log.begin();
+        self.context.endpoint_count = links.len();
+        let start = wal.begin();
         let identities: Vec<&str> = links
             .iter()
             .map(|link| link.endpoint.identity.as_str())
             .collect();
         let named = succession::identities(links.iter().map(|link| &*link.endpoint));
-        let configured: HashSet<Box<str>> = identities.iter().map(|one| Box::from(*one)).collect();
-        let continued = succession::continue_cursors(&named, log.cursors_mut());
+        let configured: HashSet<Box<str>> = identities
+            .iter()
+            .map(|identity| Box::from(*identity))
+            .collect();
+        let continued = succession::continue_cursors(&named, wal.cursors_mut());
         for link in &links {
             let identity = link.endpoint.identity.as_str();
-            let is_new = log.cursors().get(identity).is_none();
-            if is_new && link.endpoint.start_at == StartAt::Oldest && start < log.end() {
-                let end = log.end();
-                log.cursors_mut().begin_backfill(identity, end);
+            let is_new = wal.cursors().get(identity).is_none();
+            if is_new && link.endpoint.start_at == StartAt::Oldest && start < wal.end() {
+                let end = wal.end();
+                wal.cursors_mut().begin_backfill(identity, end);
             }
         }
-        log.cursors_mut().configure(identities, start, now.unix_ms);
-        self.old_logs.set_endpoints(named.clone(), now.unix_ms);
-        (self.site.fences.values_mut()).for_each(|one| one.is_applied = false);
-        let mut before = std::mem::take(&mut self.outlets);
+        wal.cursors_mut().configure(identities, start, now.unix_ms);
+        self.old_wals.set_endpoints(named.clone(), now.unix_ms);
+        self.context
+            .fences
+            .values_mut()
+            .for_each(|fence| fence.is_applied = false);
+        let mut before = std::mem::take(&mut self.senders);
         for ((link, named), continued) in links.into_iter().zip(named).zip(continued) {
             let identity = link.endpoint.identity.as_str();
-            let known = before.iter().position(|outlet| {
-                let have = outlet.endpoint.identity.as_str();
+            let known = before.iter().position(|sender| {
+                let have = sender.endpoint.identity.as_str();
                 have == identity
-                    || matches!(&continued, Continued::Renamed(from) if **from == *have)
+                    || matches!(&continued, CursorChange::Renamed(from) if **from == *have)
             });
             let mut known = known.map(|index| before.swap_remove(index));
-            known.take_if(|one| {
-                continued == Continued::Merged || !one.can_change_to(&link.endpoint)
+            known.take_if(|sender| {
+                continued == CursorChange::Merged || !sender.can_change_to(&link.endpoint)
             });
-            let mut outlet = match (known, link.channel) {
-                (Some(mut outlet), channel) => {
+            let mut sender = match (known, link.channel) {
+                (Some(mut sender), channel) => {
                     channel
                         .into_iter()
-                        .for_each(|one| outlet.line.switch_to(one));
-                    outlet
+                        .for_each(|channel| sender.channel.switch_to(channel));
+                    sender
                 }
                 (None, Some(channel)) => {
-                    let line = Line::new(channel, link.endpoint.queue.requests_in_flight_min);
-                    match self.open_outlet(&link.endpoint, (line, link.form), log, now) {
-                        Some(outlet) => outlet,
+                    let line =
+                        PosterChannel::new(channel, link.endpoint.queue.requests_in_flight_min);
+                    match self.open_sender(&link.endpoint, line, link.form, wal, now) {
+                        Some(sender) => sender,
                         None => continue,
                     }
                 }
@@ -288,57 +311,71 @@ impl Delivery {
                 }
             };
             let mut former = named.former;
-            former.extend(log.cursors().inheritance(identity));
+            former.extend(wal.cursors().inherited_entries(identity));
             former.retain(|former| !configured.contains(former));
-            outlet.configure(
-                (link.endpoint, former),
-                &self.site,
-                (log, &self.old_logs),
+            sender.configure(
+                link.endpoint,
+                former,
+                &self.context,
+                wal,
+                &self.old_wals,
                 now,
             );
-            self.outlets.push(outlet);
+            self.senders.push(sender);
         }
-        self.earlier
+        self.earlier_counters
             .retain(|identity, _| configured.contains(&**identity));
 
-        log.set_endpoint_caps(self.endpoint_caps());
-        self.old_logs.set_endpoint_caps(self.endpoint_caps());
+        wal.set_endpoint_caps(self.endpoint_caps());
+        self.old_wals.set_endpoint_caps(self.endpoint_caps());
         for gone in before {
-            self.skipped += gone.segments_missing();
+            self.segments_skipped += gone.segments_missing();
             let identity = &gone.endpoint.identity;
-            if gone.is_drained(&self.old_logs) && log.cursors().get(identity).is_some() {
-                log.cursors_mut().let_go(identity);
+            if gone.is_drained(&self.old_wals) && wal.cursors().get(identity).is_some() {
+                wal.cursors_mut().let_go(identity);
             }
         }
     }
 
-    /// Makes queues that begin at the endpoint's cursor.
-    fn open_outlet(
+    /// Creates an endpoint's sender, with a queue that begins at the endpoint's cursor.
+    fn open_sender(
         &self,
-        endpoint: &Arc<Endpoint>,
-        (line, form): (Line, Option<Form>),
-        log: &mut ShardLog,
+        endpoint: &Arc<EndpointConfig>,
+        line: PosterChannel,
+        form: Option<Form>,
+        wal: &mut ShardLog,
         now: Now,
-    ) -> Option<Outlet> {
-        let place = (&*self.site.dir, log.cursors_mut(), self.site.run_start);
-        let mut live = self.site.feeder(endpoint, form, place, now)?;
-        live.join(&self.site.commons.fronts, log.segments(), now);
+    ) -> Option<EndpointSender> {
+        let mut live = self.context.new_feeder(
+            endpoint,
+            form,
+            &self.context.dir,
+            wal.cursors_mut(),
+            self.context.run_start,
+            now,
+        )?;
+        live.join_watermarks(&self.context.shared.watermarks, wal.segments(), now);
         live.queue.share_with(&self.equal_endpoints);
-        let mut outlet = Outlet::new(endpoint.clone(), live, line, form);
-        (self.site.fences.iter()).for_each(|(id, fence)| outlet.hold(*id, fence));
-        outlet.ledger = Ledger::new(outlet.left(log, &self.old_logs).samples, log.end());
-        (outlet.ledger).add_recovered(log.cursors_mut().take_backlog(&endpoint.identity));
-        Some(outlet)
+        let mut sender = EndpointSender::new(endpoint.clone(), live, line, form);
+        self.context
+            .fences
+            .iter()
+            .for_each(|(id, fence)| sender.hold(*id, fence));
+        sender.ledger = SampleLedger::new(sender.backlog(wal, &self.old_wals).samples, wal.end());
+        sender
+            .ledger
+            .add_recovered(wal.cursors_mut().take_backlog(&endpoint.identity));
+        Some(sender)
     }
 
     /// Each endpoint's size and age limits.
     fn endpoint_caps(&self) -> Vec<EndpointCap> {
-        let caps = self.outlets.iter().map(|outlet| {
-            let queue = &outlet.endpoint.queue;
+        let caps = self.senders.iter().map(|sender| {
+            let queue = &sender.endpoint.queue;
             let age_ms_max = i64::try_from(queue.sample_age_limit_ms).ok();
             EndpointCap {
-                endpoint: outlet.endpoint.identity.as_str().into(),
-                former: outlet.former.clone(),
+                endpoint: sender.endpoint.identity.as_str().into(),
+                former: sender.former_identities.clone(),
                 bytes_max: Some(queue.disk_usage_bytes_max).filter(|max| *max > 0),
                 age_ms_max: age_ms_max.filter(|max| *max > 0),
             }
@@ -348,54 +385,57 @@ impl Delivery {
     }
 
     /// Tells a queue about samples that were deleted by its size or age limit.
-    fn lose(&mut self, log: line::LogIndex, loss: &Loss, until: Position) {
-        let mut outlets = self.outlets.iter_mut();
-        if let Some(outlet) = outlets.find(|one| *one.endpoint.identity == *loss.endpoint) {
-            outlet.lose(log, loss, until);
+    fn record_loss(&mut self, wal: line::WalIndex, loss: &Loss, until: Position) {
+        let mut outlets = self.senders.iter_mut();
+        if let Some(sender) = outlets.find(|sender| *sender.endpoint.identity == *loss.endpoint) {
+            sender.record_loss(wal, loss, until);
         }
     }
 
     fn feeders_mut(&mut self) -> impl Iterator<Item = &mut Feeder> {
-        self.outlets.iter_mut().flat_map(Outlet::feeders_mut)
+        self.senders
+            .iter_mut()
+            .flat_map(EndpointSender::feeders_mut)
     }
 
-    /// Handles responses, reads the log, sends requests and advances the cursors. Returns the
+    /// Handles responses, reads the WAL, sends requests and advances the cursors. Returns the
     /// latest monotonic time for the next call. No new records are expected before
     /// `next_record_ms`.
-    pub fn poll(&mut self, log: &mut ShardLog, next_record_ms: u64, now: Now) -> u64 {
+    pub fn poll(&mut self, wal: &mut ShardLog, next_record_ms: u64, now: Now) -> u64 {
         let mut wake_at_ms = u64::MAX;
-        for loss in log.take_losses() {
-            self.lose(None, &loss, log.place_of(loss.until));
+        for loss in wal.take_losses() {
+            self.record_loss(None, &loss, wal.place_of(loss.until));
         }
-        for outlet in &mut self.outlets {
-            let logs = (&mut *log, &mut self.old_logs);
-            wake_at_ms = wake_at_ms.min(outlet.poll(&self.site, logs, next_record_ms, now));
+        for sender in &mut self.senders {
+            let due_ms = sender.poll(&self.context, wal, &mut self.old_wals, next_record_ms, now);
+            wake_at_ms = wake_at_ms.min(due_ms);
         }
-        if self.take_back_unfenced(log, now) {
+        if self.restart_queues_past_fence(wal, now) {
             wake_at_ms = now.monotonic_ms;
         }
-        self.opening.take_if(|_| {
-            let is_open = |outlet: &Outlet| !outlet.awaits_opening(&self.old_logs);
-            self.old_logs.has_endpoints && self.outlets.iter().all(is_open)
+        self.startup_hold.take_if(|_| {
+            let is_open = |sender: &EndpointSender| !sender.has_unopened_wals(&self.old_wals);
+            self.old_wals.has_endpoints && self.senders.iter().all(is_open)
         });
         wake_at_ms
     }
 
     /// Makes the queues read their records from `storage`, with caches that suit the shard's share
-    /// of the memory limit. Jobs keep the storage that may block.
+    /// of the memory limit. Jobs keep using the blocking storage that was passed to `new`.
     pub(crate) fn reading_from(mut self, storage: Arc<dyn Storage>, memory_bytes: usize) -> Self {
-        (self.site.storage, self.site.memory_bytes) = (storage, memory_bytes);
+        self.context.storage = storage;
+        self.context.memory_bytes = memory_bytes;
         self
     }
 
     /// Ready when a response has arrived without which a queue cannot go on sending. Other
     /// responses are left for the next call of `poll`.
-    pub(crate) fn poll_answers(&mut self, context: &mut Context<'_>, now: Now) -> Poll<()> {
+    pub(crate) fn poll_responses(&mut self, context: &mut Context<'_>, now: Now) -> Poll<()> {
         let mut ready = Poll::Pending;
-        for outlet in &mut self.outlets {
-            let is_awaited = |one: &Feeder| !one.at_end || one.queue.is_searching();
-            let is_awaited = !outlet.sealed.is_empty() || is_awaited(&outlet.live);
-            if is_awaited && outlet.poll_answers(context, now) {
+        for sender in &mut self.senders {
+            let is_awaited = |feeder: &Feeder| !feeder.is_at_end || feeder.queue.is_searching();
+            let is_awaited = !sender.sealed.is_empty() || is_awaited(&sender.live);
+            if is_awaited && sender.poll_responses(context, now) {
                 ready = Poll::Ready(());
             }
         }
@@ -404,7 +444,7 @@ impl Delivery {
 
     /// Sends batches without delay from now on, for shutdown.
     pub fn flush(&mut self) {
-        self.site.is_flushing = true;
+        self.context.is_flushing = true;
         for feeder in self.feeders_mut() {
             feeder.queue.flush();
         }
@@ -412,134 +452,145 @@ impl Delivery {
 
     /// For a while, sends partly filled batches sooner than usual, because targets have moved
     /// between nodes.
-    pub fn hurry(&mut self, now: Now) {
+    pub fn send_sooner(&mut self, now: Now) {
         for feeder in self.feeders_mut() {
-            feeder.queue.hurry(now);
+            feeder.queue.send_early(now);
         }
     }
 
-    /// Whether everything logged has been acknowledged, except by tenants that keep failing.
+    /// Whether everything in the WALs has been acknowledged, except by tenants that keep failing.
     pub fn may_stop(&self, now: Now) -> bool {
-        self.outlets
+        self.senders
             .iter()
-            .flat_map(Outlet::feeders)
+            .flat_map(EndpointSender::feeders)
             .all(|feeder| feeder.may_stop(now))
     }
 
     /// See `EndpointQueue::backlog_from`. `None` if all of the endpoint's backlog counts.
     pub fn backlog_from(&self, endpoint: &str, target: &Target) -> Option<Position> {
-        let mut outlets = self.outlets.iter();
-        let outlet = outlets.find(|one| one.endpoint.identity.as_str() == endpoint)?;
-        (outlet.live.waiting != Waiting::All).then(|| outlet.live.queue.backlog_from(target))
+        let mut outlets = self.senders.iter();
+        let sender = outlets.find(|sender| sender.endpoint.identity.as_str() == endpoint)?;
+        (sender.live.older_wals_wait != OlderWalsWait::All)
+            .then(|| sender.live.queue.backlog_start(target))
     }
 
     /// The counters and gauges of each endpoint.
-    pub fn endpoint_figures(&self, log: &ShardLog, now_ms: i64) -> Vec<EndpointFigures> {
-        let figures = |outlet: &Outlet| {
-            let mut stats = outlet.stats();
-            if let Some((earlier, _)) = self.earlier.get(&outlet.endpoint.identity) {
+    pub fn endpoint_stats(&self, wal: &ShardLog, now_ms: i64) -> Vec<EndpointStats> {
+        let stats = |sender: &EndpointSender| {
+            let mut stats = sender.stats();
+            if let Some((earlier, _)) = self.earlier_counters.get(&sender.endpoint.identity) {
                 totals::add_counters(&mut stats, &earlier.stats);
             }
-            let queue = &outlet.endpoint.queue;
-            EndpointFigures {
-                left: outlet.left(log, &self.old_logs),
-                samples_fewer_per_s: outlet.progress.samples_fewer_per_s(),
-                is_drained: outlet.is_drained(&self.old_logs),
-                segment: (log.cursors().get(&outlet.endpoint.identity))
+            let queue = &sender.endpoint.queue;
+            EndpointStats {
+                left: sender.backlog(wal, &self.old_wals),
+                samples_fewer_per_s: sender.progress.samples_fewer_per_s(),
+                is_drained: sender.is_drained(&self.old_wals),
+                segment: wal
+                    .cursors()
+                    .get(&sender.endpoint.identity)
                     .map_or(0, |cursor| cursor.low_water.segment),
                 inflow: Default::default(),
-                requests_bound: outlet.line.bound,
+                requests_bound: sender.channel.in_flight_max,
                 requests_bounds: (queue.requests_in_flight_min, queue.requests_in_flight_max),
-                identity: outlet.endpoint.identity.clone(),
-                url: outlet.endpoint.display_url(),
+                identity: sender.endpoint.identity.clone(),
+                url: sender.endpoint.display_url(),
                 lag_ms: stats.lag_ms(now_ms),
-                answer: outlet.answers().0.cloned(),
-                error: outlet.answers().1.cloned(),
-                refused: outlet
+                answer: sender.responses().0.cloned(),
+                error: sender.responses().1.cloned(),
+                refused: sender
                     .feeders()
-                    .flat_map(|one| one.queue.refused_series())
+                    .flat_map(|feeder| feeder.queue.refused_series())
                     .collect(),
                 stats,
             }
         };
-        let inherited = self.inherited_figures().map(|(figures, _)| figures.clone());
-        self.outlets.iter().map(figures).chain(inherited).collect()
+        let inherited = self.inherited_stats().map(|(stats, _)| stats.clone());
+        self.senders.iter().map(stats).chain(inherited).collect()
     }
 
-    /// Completes the figures of the scrapes and the log.
-    pub fn add_figures(&self, figures: &mut ShardFigures, log: &ShardLog, now_ms: i64) {
-        let missing = self.outlets.iter().map(Outlet::segments_missing);
-        figures.damaged += self.skipped + missing.sum::<u64>();
-        figures.endpoints = self.endpoint_figures(log, now_ms);
-        figures.former_unreadable = self.old_logs.unreadable();
-        let lost = self.old_logs.orphans().map(|(_, lost)| lost);
-        let lost = lost.sum::<u64>() + log.cursors().orphaned_samples_lost();
-        (self.site.commons.orphans).set(&self.site.dir, self.orphans(log), lost);
-        figures.former_dirs = self.old_logs.dirs_left();
-        figures.log.segment_bytes += self.old_logs.bytes();
-        let feeders = self.outlets.iter().flat_map(Outlet::feeders);
-        let cached_bytes = feeders.map(|one| one.queue.memory_bytes() as u64).sum();
-        figures.memory.insert("remote_write", cached_bytes);
+    /// Adds the stats of the endpoints and the sealed WALs to those of the scrapes and the live
+    /// WAL.
+    pub fn add_stats(&self, stats: &mut ShardStats, wal: &ShardLog, now_ms: i64) {
+        let missing = self.senders.iter().map(EndpointSender::segments_missing);
+        stats.damaged += self.segments_skipped + missing.sum::<u64>();
+        stats.endpoints = self.endpoint_stats(wal, now_ms);
+        stats.former_unreadable = self.old_wals.unreadable();
+        let lost = self.old_wals.orphans().map(|(_, lost)| lost);
+        let lost = lost.sum::<u64>() + wal.cursors().orphaned_samples_lost();
+        self.context
+            .shared
+            .orphans
+            .set(&self.context.dir, self.orphans(wal), lost);
+        stats.former_dirs = self.old_wals.dirs_left();
+        stats.wal.segment_bytes += self.old_wals.bytes();
+        let feeders = self.senders.iter().flat_map(EndpointSender::feeders);
+        let cached_bytes = feeders
+            .map(|feeder| feeder.queue.memory_bytes() as u64)
+            .sum();
+        stats.memory.insert("remote_write", cached_bytes);
     }
 
-    /// The samples of each backlog without a successor, in all logs.
-    pub(crate) fn orphans(&self, log: &ShardLog) -> BTreeMap<String, u64> {
-        let old = self.old_logs.orphans().flat_map(|(orphans, _)| orphans);
+    /// The number of samples that each removed endpoint has left unsent in all WALs, if no other
+    /// endpoint continues it.
+    pub(crate) fn orphans(&self, wal: &ShardLog) -> BTreeMap<String, u64> {
+        let old = self.old_wals.orphans().flat_map(|(orphans, _)| orphans);
         let old = old.map(|(endpoint, samples)| (endpoint.as_str(), *samples));
         let mut all = BTreeMap::new();
-        for (endpoint, samples) in old.chain(log.cursors().orphans()) {
+        for (endpoint, samples) in old.chain(wal.cursors().orphans()) {
             *all.entry(endpoint.to_owned()).or_default() += samples;
         }
         all
     }
 
     /// The losses, tenants and limits of each endpoint.
-    pub fn routing_figures(&self, now: Now) -> Vec<routing::Figures> {
-        let figures = |outlet: &Outlet| {
-            let stats = outlet.routing_stats(now);
-            let mut figures = routing::Figures {
-                endpoint: outlet.endpoint.clone(),
-                books: outlet.ledger.books(
-                    Books::of(&outlet.stats(), &stats),
-                    outlet.endpoint.routing().spread.as_ref(),
+    pub fn routing_stats(&self, now: Now) -> Vec<routing::RoutedQueueStats> {
+        let stats = |sender: &EndpointSender| {
+            let stats = sender.routing_stats(now);
+            let mut stats = routing::RoutedQueueStats {
+                endpoint: sender.endpoint.clone(),
+                books: sender.ledger.books(
+                    SampleAccounts::of(&sender.stats(), &stats),
+                    sender.endpoint.routing.spread.as_ref(),
                 ),
                 stats,
-                limit_reached: outlet.line.throttle.reached,
+                limit_reached: sender.channel.throttle.times_limited,
             };
-            if let Some((_, earlier)) = self.earlier.get(&outlet.endpoint.identity) {
-                totals::add_routing_counters(&mut figures.stats, &earlier.stats);
-                figures.books.add(&earlier.books);
-                figures.limit_reached += earlier.limit_reached;
+            if let Some((_, earlier)) = self.earlier_counters.get(&sender.endpoint.identity) {
+                totals::add_routing_counters(&mut stats.stats, &earlier.stats);
+                stats.books.add(&earlier.books);
+                stats.limit_reached += earlier.limit_reached;
             }
-            figures
+            stats
         };
-        let inherited = self.inherited_figures().map(|(_, figures)| figures.clone());
-        self.outlets.iter().map(figures).chain(inherited).collect()
+        let inherited = self.inherited_stats().map(|(_, stats)| stats.clone());
+        self.senders.iter().map(stats).chain(inherited).collect()
     }
 
-    /// The next piece of blocking work on a log of an earlier shard count, if one is due.
-    pub fn take_job(&mut self, log: &ShardLog, now: Now) -> Option<Job> {
-        let endpoints = self.outlets.iter().map(|one| one.endpoint.clone());
-        self.old_logs.take_job(log, endpoints, now)
+    /// The next piece of blocking work on a WAL of an earlier shard count, if one is due.
+    pub fn take_job(&mut self, wal: &ShardLog, now: Now) -> Option<OldWalJob> {
+        let endpoints = self.senders.iter().map(|sender| sender.endpoint.clone());
+        self.old_wals.take_job(wal, endpoints, now)
     }
 
-    /// Takes the result of a job. The live `log` counts what was damaged or deleted unsent.
-    pub fn finish_job(&mut self, done: JobDone, log: &mut ShardLog, now: Now) {
+    /// Applies the result of a job. Damage and lost samples are added to the stats of the live
+    /// `wal`.
+    pub fn finish_job(&mut self, done: OldWalJobResult, wal: &mut ShardLog, now: Now) {
         for loss in &done.losses {
-            self.lose(Some(done.dir), loss, loss.until);
+            self.record_loss(Some(done.dir_index), loss, loss.until);
         }
-        self.old_logs.finish_job(done, log, now);
+        self.old_wals.finish_job(done, wal, now);
     }
 
     /// Whether a job has been taken and not finished.
     pub fn is_working(&self) -> bool {
-        self.old_logs.is_working()
+        self.old_wals.is_working()
     }
 
-    /// Saves the cursors of the logs of earlier shard counts at a stop. Blocks on the disk.
+    /// Saves the cursors of the WALs of earlier shard counts at a stop. Blocks on the disk.
     pub fn finish(&mut self, now: Now) {
-        self.old_logs.finish(now.unix_ms);
-        self.site.commons.orphans.end(&self.site.dir);
+        self.old_wals.finish(now.unix_ms);
+        self.context.shared.orphans.shard_stopped(&self.context.dir);
     }
 
     /// Whether an endpoint has finished its backlog on disk and gone back to reading from memory
@@ -548,7 +599,7 @@ impl Delivery {
         let mut any = false;
         for feeder in self.feeders_mut() {
             if feeder.reader.take_caught_up() {
-                feeder.queue.sweep_derived();
+                feeder.queue.sweep_caches();
                 any = true;
             }
         }
@@ -559,7 +610,7 @@ impl Delivery {
     pub fn sweep(&mut self) {
         for feeder in self.feeders_mut() {
             feeder.filter.sweep(feeder.queue.cursor().0);
-            feeder.queue.sweep_derived();
+            feeder.queue.sweep_caches();
         }
     }
 }

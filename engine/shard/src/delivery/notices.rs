@@ -1,14 +1,14 @@
 //! Logs the remote write events of all shards (outages, rejections, dropped samples), rate-limited
 //! by endpoint and cause.
 
-use ringscrape_config::Endpoint;
+use ringscrape_config::EndpointConfig;
 use ringscrape_remote_write::Notice;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Mutex, PoisonError};
 use tracing::{info, warn};
 
 /// How long to wait before logging the same cause again for an endpoint.
-const REPEAT_MS: u64 = 10 * 60_000;
+const REPEAT_INTERVAL_MS: u64 = 10 * 60_000;
 /// A new outage within this time after a recovery is not logged, so that a flapping receiver does
 /// not flood the log.
 const FLAPPING_MS: u64 = 60_000;
@@ -18,37 +18,37 @@ const OUTAGE: &str = "outage";
 /// What has been logged recently. Shared by all shards, because they send to the same receivers.
 /// Locked only when there is an event to log.
 #[derive(Default)]
-pub(crate) struct Notices(Mutex<Logged>);
+pub(crate) struct NoticeLimiter(Mutex<LimiterState>);
 
 /// The rate-limiting state, keyed by endpoint identity.
 #[derive(Default)]
-struct Logged(BTreeMap<String, LoggedOfEndpoint>);
+struct LimiterState(BTreeMap<String, EndpointNotices>);
 
 #[derive(Default)]
-struct LoggedOfEndpoint {
+struct EndpointNotices {
     /// For each cause, the monotonic time before which it is not logged again.
     quiet_until_ms: BTreeMap<&'static str, u64>,
     /// An outage has been logged, but no recovery yet.
     is_down: bool,
     /// The shards whose requests fail.
-    failing: BTreeSet<usize>,
+    failing_shards: BTreeSet<usize>,
 }
 
-impl Logged {
+impl LimiterState {
     /// Whether `notice` should be logged. If so, records it as logged.
-    fn admit(&mut self, identity: &str, shard: usize, notice: &Notice, now_ms: u64) -> bool {
+    fn should_log(&mut self, identity: &str, shard: usize, notice: &Notice, now_ms: u64) -> bool {
         if !self.0.contains_key(identity) {
             // Drop old entries, so that the map does not grow as configurations are added and
             // deleted through the API.
-            let is_recent = |until_ms: &u64| now_ms < until_ms + REPEAT_MS;
+            let is_recent = |until_ms: &u64| now_ms < until_ms + REPEAT_INTERVAL_MS;
             self.0
                 .retain(|_, logged| logged.quiet_until_ms.values().any(is_recent));
         }
         let logged = self.0.entry(identity.to_owned()).or_default();
         let cause = match notice {
             Notice::Recovered => {
-                logged.failing.remove(&shard);
-                if !logged.failing.is_empty() {
+                logged.failing_shards.remove(&shard);
+                if !logged.failing_shards.is_empty() {
                     return false;
                 }
                 if logged.is_down {
@@ -60,11 +60,11 @@ impl Logged {
                 return std::mem::take(&mut logged.is_down);
             }
             Notice::Retrying { .. } => {
-                logged.failing.insert(shard);
+                logged.failing_shards.insert(shard);
                 OUTAGE
             }
             Notice::ConfigFault { .. } => {
-                logged.failing.insert(shard);
+                logged.failing_shards.insert(shard);
                 REJECTION
             }
             Notice::FellBack { .. } => "fallback",
@@ -75,7 +75,7 @@ impl Logged {
         if now_ms < *quiet_until_ms {
             return false;
         }
-        *quiet_until_ms = now_ms + REPEAT_MS;
+        *quiet_until_ms = now_ms + REPEAT_INTERVAL_MS;
         logged.is_down |= cause == OUTAGE || cause == REJECTION;
         true
     }
@@ -83,18 +83,19 @@ impl Logged {
 
 /// Logs an event of an endpoint's queue, unless the same cause was logged recently.
 pub(super) fn report(
-    notices: &Notices,
-    endpoint: &Endpoint,
+    notices: &NoticeLimiter,
+    endpoint: &EndpointConfig,
     shard: usize,
     notice: &Notice,
     now_ms: u64,
 ) {
     let mut logged = notices.0.lock().unwrap_or_else(PoisonError::into_inner);
-    if !logged.admit(&endpoint.identity, shard, notice, now_ms) {
+    if !logged.should_log(&endpoint.identity, shard, notice, now_ms) {
         return;
     }
     drop(logged);
-    let (name, url) = (endpoint.identity.as_str(), endpoint.display_url());
+    let name = endpoint.identity.as_str();
+    let url = endpoint.display_url();
     // An endpoint without a name is identified by its URL.
     let url = Some(url.as_str()).filter(|url| *url != name);
     match notice {
@@ -162,13 +163,11 @@ mod tests {
 
     #[test]
     fn an_outage_and_its_end_are_logged_once_for_all_shards() {
-        let mut logged = Logged(BTreeMap::new());
-        let (down, up) = (
-            Notice::Retrying {
-                answer: "503".into(),
-            },
-            Notice::Recovered,
-        );
+        let mut logged = LimiterState(BTreeMap::new());
+        let down = Notice::Retrying {
+            answer: "503".into(),
+        };
+        let up = Notice::Recovered;
         for (endpoint, notice, now_s, is_logged) in [
             ("a", &down, 0, true),
             ("b", &down, 0, true),
@@ -181,19 +180,20 @@ mod tests {
             ("a", &down, 670, true),
         ] {
             assert_eq!(
-                logged.admit(endpoint, 0, notice, now_s * 1_000),
+                logged.should_log(endpoint, 0, notice, now_s * 1_000),
                 is_logged,
                 "{now_s} s"
             );
         }
-        assert!(!logged.admit("a", 1, &down, 671_000));
+        assert!(!logged.should_log("a", 1, &down, 671_000));
         assert!(
-            !logged.admit("a", 0, &up, 672_000),
+            !logged.should_log("a", 0, &up, 672_000),
             "another shard is stuck"
         );
-        assert!(logged.admit("a", 1, &up, 673_000));
-        let (code, reason) = (404, String::new());
-        assert!(logged.admit("c", 0, &Notice::ConfigFault { code, reason }, 680_000));
-        assert!(logged.admit("c", 0, &up, 710_000));
+        assert!(logged.should_log("a", 1, &up, 673_000));
+        let code = 404;
+        let reason = String::new();
+        assert!(logged.should_log("c", 0, &Notice::ConfigFault { code, reason }, 680_000));
+        assert!(logged.should_log("c", 0, &up, 710_000));
     }
 }

@@ -1,13 +1,15 @@
-//! Sums up the backlogs without a successor over all logs of a process, also the adopted ones.
+//! Adds up the orphans of all WALs of a process, including adopted WALs. An *orphan* is the backlog
+//! of a removed endpoint that no configured endpoint continues.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
-/// The samples of each such backlog, by the endpoint's identity.
+/// The number of unsent samples of each removed endpoint, by its identity.
 type Backlogs = BTreeMap<String, u64>;
 
-/// What each shard found when it was last asked for its figures.
+/// Each shard's orphans and its count of expired orphan samples, as of the last request for its
+/// stats. The key is the directory of its live WAL.
 #[derive(Debug, Default)]
 pub struct Orphans(Mutex<BTreeMap<PathBuf, (Backlogs, u64)>>);
 
@@ -16,7 +18,7 @@ impl Orphans {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Replaces the figures of the shard whose live log is in `dir`.
+    /// Replaces the stats of the shard whose live WAL is in `dir`.
     pub(super) fn set(&self, dir: &Path, backlogs: Backlogs, samples_lost: u64) {
         match backlogs.is_empty() && samples_lost == 0 {
             true => self.lock().remove(dir),
@@ -25,13 +27,13 @@ impl Orphans {
     }
 
     /// Forgets the backlogs of a shard that has stopped, but not its losses.
-    pub(super) fn end(&self, dir: &Path) {
+    pub(super) fn shard_stopped(&self, dir: &Path) {
         if let Some((backlogs, _)) = self.lock().get_mut(dir) {
             backlogs.clear();
         }
     }
 
-    /// The samples that are still kept, by the endpoint's identity.
+    /// The orphans' samples that are still kept, by the endpoint's identity.
     pub fn backlogs(&self) -> Backlogs {
         let mut sums = Backlogs::new();
         for (endpoint, samples) in self.lock().values().flat_map(|(backlogs, _)| backlogs) {
@@ -40,7 +42,7 @@ impl Orphans {
         sums
     }
 
-    /// The samples that have been deleted.
+    /// The number of orphan samples that have expired and been deleted.
     pub fn samples_lost(&self) -> u64 {
         self.lock().values().map(|(_, lost)| lost).sum()
     }

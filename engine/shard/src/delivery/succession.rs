@@ -1,41 +1,48 @@
-//! Gives the cursors of endpoints that are gone to those that continue them, in any log.
+//! Passes the cursors of renamed or removed endpoints to the endpoints that continue them, in any
+//! WAL.
 
-use ringscrape_config::{Endpoint, unnamed_identity};
+use ringscrape_config::{EndpointConfig, unnamed_identity};
 use ringscrape_wal::cursor::CursorSet;
 use std::collections::HashSet;
 use tracing::info;
 
 /// An endpoint's identity, and the identities that it had before a change of its configuration.
 #[derive(Debug, Clone, Default)]
-pub(super) struct Identities {
+pub(super) struct EndpointIdentities {
     pub(super) identity: String,
     pub(super) former: Vec<Box<str>>,
-    /// What its identity would be without a name, if that is among `former` although nobody said
-    /// so.
+    /// The identity that the endpoint would have without a name. Empty if the configuration lists
+    /// it as a former name explicitly.
     pub(super) unnamed: String,
 }
 
 /// What has become of an endpoint's cursor.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(super) enum Continued {
+pub(super) enum CursorChange {
     Unchanged,
-    /// It was the cursor of this identity.
+    /// The cursor was taken over from this former identity.
     Renamed(Box<str>),
-    /// It was merged with another, so a queue must begin at it anew.
+    /// The cursor was merged with that of a former identity, so the queue must restart from it.
     Merged,
 }
 
-/// Leaves out each former identity that is configured, or that an earlier endpoint also had.
-pub(super) fn identities<'a>(all: impl Iterator<Item = &'a Endpoint> + Clone) -> Vec<Identities> {
-    let mut claimed: HashSet<&str> = all.clone().map(|one| one.identity.as_str()).collect();
-    let of = |endpoint: &'a Endpoint| {
+/// Each endpoint's current and former identities. A former identity is left out if it is still
+/// configured, or if an earlier endpoint in the list has claimed it.
+pub(super) fn identities<'a>(
+    all: impl Iterator<Item = &'a EndpointConfig> + Clone,
+) -> Vec<EndpointIdentities> {
+    let mut claimed: HashSet<&str> = all
+        .clone()
+        .map(|endpoint| endpoint.identity.as_str())
+        .collect();
+    let of = |endpoint: &'a EndpointConfig| {
         let former = endpoint.former_identities.iter().map(String::as_str);
         let free = former.filter(|former| claimed.insert(*former));
-        Identities {
+        EndpointIdentities {
             identity: endpoint.identity.clone(),
             former: free.map(Box::from).collect(),
             unnamed: Some(unnamed_identity(&endpoint.url, &endpoint.headers))
-                .filter(|it| !endpoint.settings().former_names.contains(it))
+                .filter(|unnamed| !endpoint.former_names.contains(unnamed))
                 .unwrap_or_default(),
         }
     };
@@ -43,29 +50,36 @@ pub(super) fn identities<'a>(all: impl Iterator<Item = &'a Endpoint> + Clone) ->
 }
 
 /// Gives each endpoint the cursors of its former identities.
-pub(super) fn continue_cursors(all: &[Identities], cursors: &mut CursorSet) -> Vec<Continued> {
-    let continued = Vec::from_iter(all.iter().map(|one| continue_cursor(one, cursors)));
-    for one in all {
-        if cursors.get(&one.identity).is_none() {
-            cursors.give_back(&one.identity);
+pub(super) fn continue_cursors(
+    all: &[EndpointIdentities],
+    cursors: &mut CursorSet,
+) -> Vec<CursorChange> {
+    let continued = Vec::from_iter(
+        all.iter()
+            .map(|identities| continue_cursor(identities, cursors)),
+    );
+    for identities in all {
+        if cursors.get(&identities.identity).is_none() {
+            cursors.give_back(&identities.identity);
         }
     }
     continued
 }
 
-fn continue_cursor(one: &Identities, cursors: &mut CursorSet) -> Continued {
-    let mut continued = Continued::Unchanged;
-    for from in &one.former {
-        // An unnamed endpoint that ran beside this one may have had another owner.
-        if cursors.rename(from, &one.identity) {
-            continued = Continued::Renamed(from.clone());
-        } else if **from != *one.unnamed && cursors.take_over(from, &one.identity) {
-            continued = Continued::Merged;
+fn continue_cursor(identities: &EndpointIdentities, cursors: &mut CursorSet) -> CursorChange {
+    let mut continued = CursorChange::Unchanged;
+    for from in &identities.former {
+        // Never merge with the unnamed identity implicitly: an unnamed endpoint that ran at the
+        // same time may have belonged to another configuration.
+        if cursors.rename(from, &identities.identity) {
+            continued = CursorChange::Renamed(from.clone());
+        } else if **from != *identities.unnamed && cursors.take_over(from, &identities.identity) {
+            continued = CursorChange::Merged;
         } else {
             continue;
         }
         info!(
-            endpoint = one.identity,
+            endpoint = identities.identity,
             before = &**from,
             "the endpoint continues another; resuming from that one's position in the WAL"
         );

@@ -1,16 +1,16 @@
-//! Tests the sending of sealed logs, with real files and a simulated clock and receiver.
+//! Tests the sending of sealed WALs, with real files and a simulated clock and receiver.
 
-use super::old_logs::UNREADABLE_WAIT_MS;
-use super::{Commons, Delivery};
+use super::old_wals::UNREADABLE_WAIT_MS;
+use super::{Delivery, SharedDelivery};
 use crate::executor::Io;
-use crate::interface::figures::ShardFigures;
+use crate::interface::stats::ShardStats;
 use crate::interface::{Channel, FromShard, Link, ShardIndex};
 use crate::log::SyncPolicy;
 use crate::{OldShardLog, ShardOptions};
 use ringscrape_assignment::shard_of;
 use ringscrape_config::Config;
-use ringscrape_remote_write::internal::Awaited;
-use ringscrape_remote_write::internal::{Outgoing, Written};
+use ringscrape_remote_write::internal::FenceWait;
+use ringscrape_remote_write::internal::{OutgoingRequest, Written};
 use ringscrape_remote_write::post::PosterReply;
 use ringscrape_remote_write::{DropCause, Message, Now, SendResult};
 use ringscrape_wal::definition::{Block, BlockEntry, BlockLabels, Layout, Route, Run, Target};
@@ -63,9 +63,9 @@ fn record(key: u64, job: &str, samples: u32) -> Arc<Scrape> {
 
 struct Shard {
     delivery: Delivery,
-    log: ShardLog,
-    requests: mpsc::Receiver<Outgoing>,
-    answers: mpsc::UnboundedSender<PosterReply>,
+    wal: ShardLog,
+    requests: mpsc::Receiver<OutgoingRequest>,
+    responses: mpsc::UnboundedSender<PosterReply>,
     reports: mpsc::Receiver<(ShardIndex, FromShard)>,
 }
 
@@ -99,7 +99,7 @@ impl Node {
         }
     }
 
-    /// Adds a sealed log of one segment. Returns its directory and the position after each record.
+    /// Adds a sealed WAL of one segment. Returns its directory and the position after each record.
     fn seal(
         &mut self,
         generation: u64,
@@ -109,22 +109,22 @@ impl Node {
         let shard = self
             .former
             .iter()
-            .filter(|log| log.generation == generation)
+            .filter(|wal| wal.generation == generation)
             .count();
         let dir = self
             .root
             .path()
             .join(format!("former-{generation:06}/shard-{shard:03}"));
         std::fs::create_dir_all(&dir).unwrap();
-        let mut log = ShardLog::new(LogOptions::default(), segment);
+        let mut wal = ShardLog::new(LogOptions::default(), segment);
         let append = |record: &Arc<Scrape>| {
-            log.append(record.clone(), record.timestamp_ms);
-            log.end()
+            wal.append(record.clone(), record.timestamp_ms);
+            wal.end()
         };
         let ends = records.iter().map(append).collect();
-        log.close();
+        wal.close();
         let mut file = Vec::new();
-        for write in log.take_writes(0) {
+        for write in wal.take_writes(0) {
             if let Write::Bytes { bytes, .. } = write {
                 file.extend(bytes);
             }
@@ -142,8 +142,8 @@ impl Node {
         &self,
         shard: usize,
         shard_count: usize,
-        log: &ShardLog,
-        commons: &Commons,
+        wal: &ShardLog,
+        commons: &SharedDelivery,
     ) -> (Delivery, mpsc::Receiver<(ShardIndex, FromShard)>) {
         let options = ShardOptions {
             shard,
@@ -160,7 +160,7 @@ impl Node {
         };
         let (reporting, reports) = mpsc::channel(64);
         let storage = Arc::new(FsStorage);
-        let delivery = Delivery::new(&options, storage, log.end(), reporting, commons.clone());
+        let delivery = Delivery::new(&options, storage, wal.end(), reporting, commons.clone());
         (delivery, reports)
     }
 
@@ -170,27 +170,27 @@ impl Node {
             "remote_write: [{{name: e, url: 'http://e/', metadata_config: {{send: false}}, {keys}}}]"
         );
         let config = Config::parse(Path::new("/r.yml"), &text, &|_| None).unwrap();
-        let commons = Commons::default();
+        let commons = SharedDelivery::default();
         for shard in 0..shard_count {
-            let mut log = ShardLog::new(LogOptions::default(), LIVE_SEGMENT);
-            log.adopt(Default::default());
-            let (mut delivery, reports) = self.delivery(shard, shard_count, &log, &commons);
-            let (offered, requests) = mpsc::channel::<Outgoing>(64);
-            let (answers, answered) = mpsc::unbounded_channel();
+            let mut wal = ShardLog::new(LogOptions::default(), LIVE_SEGMENT);
+            wal.adopt(Default::default());
+            let (mut delivery, reports) = self.delivery(shard, shard_count, &wal, &commons);
+            let (offered, requests) = mpsc::channel::<OutgoingRequest>(64);
+            let (responses, response) = mpsc::unbounded_channel();
             delivery.queue_endpoints(vec![Link {
-                endpoint: config.remote_write[0].clone(),
+                endpoint: config.endpoints()[0].clone(),
                 channel: Some(Channel {
                     requests: Box::new(offered),
-                    answers: answered,
+                    responses: response,
                 }),
                 form: None,
             }]);
-            delivery.apply_endpoints(&mut log, self.now());
+            delivery.apply_endpoints(&mut wal, self.now());
             self.shards.push(Shard {
                 delivery,
-                log,
+                wal,
                 requests,
-                answers,
+                responses,
                 reports,
             });
         }
@@ -198,7 +198,7 @@ impl Node {
 
     fn scrape(&mut self, key: u64, job: &str, samples: u32) {
         let shard = shard_of(key, self.shards.len());
-        self.shards[shard].log.append(record(key, job, samples), 0);
+        self.shards[shard].wal.append(record(key, job, samples), 0);
     }
 
     /// Returns the samples of the requests that are accepted in this time.
@@ -207,11 +207,11 @@ impl Node {
             self.now_ms += 100;
             let now = self.now();
             for shard in self.shards.iter_mut().rev() {
-                shard.delivery.poll(&mut shard.log, u64::MAX, now);
-                while let Some(job) = shard.delivery.take_job(&shard.log, now) {
-                    shard.delivery.finish_job(job.run(), &mut shard.log, now);
+                shard.delivery.poll(&mut shard.wal, u64::MAX, now);
+                while let Some(job) = shard.delivery.take_job(&shard.wal, now) {
+                    shard.delivery.finish_job(job.run(), &mut shard.wal, now);
                 }
-                while let Ok(Outgoing {
+                while let Ok(OutgoingRequest {
                     tenant, request, ..
                 }) = shard.requests.try_recv()
                 {
@@ -228,26 +228,27 @@ impl Node {
                             exemplars: 0,
                         }),
                     };
-                    let answer = PosterReply::Ended {
+                    let response = PosterReply::Ended {
                         id: request.id,
                         result,
                         elapsed_us: 1,
                     };
-                    shard.answers.send(answer).unwrap();
+                    shard.responses.send(response).unwrap();
                 }
             }
         }
         std::mem::take(&mut self.received)
     }
 
-    fn figures(&self) -> ShardFigures {
-        let (Shard { delivery, log, .. }, mut figures) = (&self.shards[0], ShardFigures::default());
-        delivery.add_figures(&mut figures, log, self.now().unix_ms);
-        figures
+    fn stats(&self) -> ShardStats {
+        let Shard { delivery, wal, .. } = &self.shards[0];
+        let mut stats = ShardStats::default();
+        delivery.add_stats(&mut stats, wal, self.now().unix_ms);
+        stats
     }
 
     fn is_drained(&self) -> bool {
-        self.figures().endpoints[0].is_drained
+        self.stats().endpoints[0].is_drained
     }
 
     fn has_reported_sent(&mut self) -> bool {
@@ -257,18 +258,20 @@ impl Node {
 
     fn hold_back(&mut self, targets: &[Arc<[u64]>], from: &[Position]) {
         for shard in &mut self.shards {
-            shard.delivery.hold_back(1, targets, Some(from), &shard.log);
+            shard.delivery.hold_back(1, targets, Some(from), &shard.wal);
         }
     }
 
     fn lacks(&mut self, mark: &[Position]) -> bool {
         let now = self.now();
         self.shards.iter_mut().any(|shard| {
-            let lacking =
-                shard
-                    .delivery
-                    .lacking(&[awaited(mark.to_vec())], &shard.log, &|_| false, now);
-            !lacking.unwrap()[0].is_empty()
+            let unacknowledged = shard.delivery.unacknowledged(
+                &[awaited(mark.to_vec())],
+                &shard.wal,
+                &|_| false,
+                now,
+            );
+            !unacknowledged.unwrap()[0].is_empty()
         })
     }
 }
@@ -290,7 +293,7 @@ fn a_targets_samples_keep_their_order_over_several_generations() {
                 [1, 2, 3, 4],
                 "{shard_count} shards, {keys}"
             );
-            assert!(node.former.iter().all(|log| !log.dir.exists()));
+            assert!(node.former.iter().all(|wal| !wal.dir.exists()));
             assert!(node.is_drained() && node.has_reported_sent());
         }
     }
@@ -311,22 +314,22 @@ fn a_failing_tenant_holds_up_only_its_own_samples() {
 }
 
 #[test]
-fn counters_and_the_backlog_cover_all_logs() {
+fn counters_and_the_backlog_cover_all_wals() {
     let mut node = Node::new();
     node.seal(1, 1, &[record(1, "a", 1)]);
     node.seal(1, 1, &[record(2, "a", 2)]);
     node.start(1, "");
     node.failing = Some("");
     node.run(2_000);
-    let endpoint = node.figures().endpoints.remove(0);
+    let endpoint = node.stats().endpoints.remove(0);
     assert!(endpoint.left.bytes > 0);
     assert!(endpoint.lag_ms > 1_000);
     assert!(endpoint.answer.is_some());
     node.scrape(1, "a", 4);
-    assert!(node.figures().endpoints[0].left.bytes > endpoint.left.bytes);
+    assert!(node.stats().endpoints[0].left.bytes > endpoint.left.bytes);
     node.failing = None;
     node.run(60_000);
-    let endpoint = node.figures().endpoints.remove(0);
+    let endpoint = node.stats().endpoints.remove(0);
     assert_eq!((endpoint.stats.samples_sent, endpoint.left.samples), (7, 0));
 }
 
@@ -338,20 +341,20 @@ fn a_new_shard_shows_the_counters_of_the_retired_one_before_it_has_endpoints() {
     assert_eq!(node.run(10_000), [3]);
     let now = node.now();
     let old = &mut node.shards[0];
-    let retired = old.delivery.retire(&old.log, now);
+    let retired = old.delivery.retire(&old.wal, now);
 
-    let mut log = ShardLog::new(LogOptions::default(), LIVE_SEGMENT + 1);
-    let (mut new, _reports) = node.delivery(0, 2, &log, &Commons::default());
-    new.inherit(&[&retired], &log);
-    let figures = new.endpoint_figures(&log, now.unix_ms);
-    assert_eq!(figures[0].stats.samples_sent, 3);
-    assert_eq!(new.routing_figures(now)[0].books.acknowledged, 3);
+    let mut wal = ShardLog::new(LogOptions::default(), LIVE_SEGMENT + 1);
+    let (mut new, _reports) = node.delivery(0, 2, &wal, &SharedDelivery::default());
+    new.inherit(&[&retired], &wal);
+    let stats = new.endpoint_stats(&wal, now.unix_ms);
+    assert_eq!(stats[0].stats.samples_sent, 3);
+    assert_eq!(new.routing_stats(now)[0].books.acknowledged, 3);
 
     // A reload may have removed the endpoint meanwhile.
-    log.adopt(Default::default());
+    wal.adopt(Default::default());
     new.queue_endpoints(Vec::new());
-    new.apply_endpoints(&mut log, now);
-    assert!(new.endpoint_figures(&log, now.unix_ms).is_empty());
+    new.apply_endpoints(&mut wal, now);
+    assert!(new.endpoint_stats(&wal, now.unix_ms).is_empty());
 }
 
 #[test]
@@ -362,7 +365,8 @@ fn a_fence_and_a_mark_outlive_their_shard_count() {
         let (_, empty) = node.seal(2, 5, &[record(8, "a", 0)]);
         let (_, ends) = node.seal(2, 5, &[record(7, "a", 2), record(7, "a", 3)]);
         node.start(shard_count, keys);
-        let (before, after) = ([empty[0], ends[0]], [empty[0], ends[1]]);
+        let before = [empty[0], ends[0]];
+        let after = [empty[0], ends[1]];
         node.hold_back(&[[].into(), [7].into()], &before);
         node.scrape(7, "a", 4);
         assert!(node.lacks(&before));
@@ -373,7 +377,9 @@ fn a_fence_and_a_mark_outlive_their_shard_count() {
             node.lacks(&after) && node.lacks(&vec![Position::new(LIVE_SEGMENT, 0); shard_count])
         );
         let now = node.now();
-        (node.shards.iter_mut()).for_each(|shard| shard.delivery.release(1, &[], now));
+        node.shards
+            .iter_mut()
+            .for_each(|shard| shard.delivery.release(1, &[], now));
         assert_eq!(node.run(10_000), [3, 4]);
         assert!(!node.lacks(&after));
     }
@@ -397,7 +403,9 @@ fn a_late_fence_takes_failed_requests_back_also_after_the_shards_have_grown() {
             node.failing = None;
             assert_eq!(node.run(60_000), [0; 0], "{shard_count} shards, {keys}");
             let now = node.now();
-            (node.shards.iter_mut()).for_each(|one| one.delivery.release(1, &[], now));
+            node.shards
+                .iter_mut()
+                .for_each(|shard| shard.delivery.release(1, &[], now));
             assert_eq!(node.run(10_000), [1, 2][usize::from(shard_count == 1)..]);
         }
     }
@@ -443,7 +451,7 @@ impl Node {
                 timestamp_ms: self.now().unix_ms,
                 ..Scrape::clone(&record(7, "a", 2))
             };
-            self.shards[0].log.append(Arc::new(scrape), 0);
+            self.shards[0].wal.append(Arc::new(scrape), 0);
             accepted.extend(self.run(1_000));
         }
         !accepted.is_empty()
@@ -451,12 +459,12 @@ impl Node {
 }
 
 #[test]
-fn new_samples_pass_a_sealed_log_only_if_the_window_will_take_that() {
+fn new_samples_pass_a_sealed_wal_only_if_the_window_will_take_that() {
     for (keys, passes) in WINDOWS {
         let mut node = Node::new();
         node.seal(1, 1, &[record(8, "a", 1)]);
         node.start(1, keys);
-        // Only the sealed log's target waits for another node.
+        // Only the sealed WAL's target waits for another node.
         node.hold_back(&[[8].into()], &[Position::new(1, 0)]);
         node.run(60_000);
         assert_eq!(node.sends_new_scrapes(), passes, "{keys}");
@@ -471,20 +479,22 @@ fn new_samples_pass_a_previous_owner_only_if_the_window_will_take_its_backlog() 
         previous.failing = Some("");
         previous.scrape(7, "a", 1);
         previous.run(60_000);
-        let (now, Shard { delivery, log, .. }) = (previous.now(), &mut previous.shards[0]);
-        let lacking = delivery.lacking(&[awaited(vec![log.end()])], log, &|_| false, now);
+        let now = previous.now();
+        let Shard { delivery, wal, .. } = &mut previous.shards[0];
+        let unacknowledged =
+            delivery.unacknowledged(&[awaited(vec![wal.end()])], wal, &|_| false, now);
         node.now_ms = previous.now_ms;
         node.start(1, keys);
         node.hold_back(&[[7].into()], &[Position::new(LIVE_SEGMENT, 0)]);
         node.shards[0]
             .delivery
-            .release(1, &lacking.unwrap()[0], now);
+            .release(1, &unacknowledged.unwrap()[0], now);
         assert_eq!(node.sends_new_scrapes(), passes, "{keys}");
     }
 }
 
 #[test]
-fn an_endpoints_limits_apply_to_sealed_logs() {
+fn an_endpoints_limits_apply_to_sealed_wals() {
     let mut node = Node::new();
     let records = Vec::from_iter((0..5).map(|key| record(key, "a", 3)));
     let (dir, _) = node.seal(1, 1, &[record(9, "a", 1)]);
@@ -492,13 +502,13 @@ fn an_endpoints_limits_apply_to_sealed_logs() {
     node.start(1, "queue_config: {sample_age_limit: 10s}");
     node.failing = Some("");
     node.run(15_000);
-    let stats = node.figures().endpoints.remove(0).stats;
+    let stats = node.stats().endpoints.remove(0).stats;
     assert_eq!(stats.samples_dropped[DropCause::TooOld as usize], 16);
     assert!(!dir.exists() && !later.exists());
 }
 
-/// A node with one sample in a sealed log and two in the live one, and the former's directory.
-fn with_one_sealed_log() -> (Node, PathBuf) {
+/// A node with one sample in a sealed WAL and two in the live one, and the former's directory.
+fn with_one_sealed_wal() -> (Node, PathBuf) {
     let mut node = Node::new();
     let (dir, _) = node.seal(1, 1, &[record(7, "a", 1)]);
     node.start(1, "");
@@ -519,22 +529,22 @@ fn hide(dir: PathBuf) -> impl FnOnce() {
 
 #[test]
 fn a_directory_that_can_be_read_in_time_comes_first() {
-    let (mut node, dir) = with_one_sealed_log();
+    let (mut node, dir) = with_one_sealed_wal();
     let restore = hide(dir);
     assert!(node.run(UNREADABLE_WAIT_MS - 1_000).is_empty());
-    assert_eq!(node.figures().former_unreadable, 1);
+    assert_eq!(node.stats().former_unreadable, 1);
     restore();
     assert_eq!(node.run(15_000), [1, 2]);
-    assert_eq!(node.figures().former_unreadable, 0);
+    assert_eq!(node.stats().former_unreadable, 0);
 }
 
 #[test]
 fn a_directory_that_cannot_be_read_is_passed_over_and_sent_when_it_can() {
-    let (mut node, dir) = with_one_sealed_log();
+    let (mut node, dir) = with_one_sealed_wal();
     let restore = hide(dir.clone());
     assert_eq!(node.run(UNREADABLE_WAIT_MS + 15_000), [2]);
-    let figures = node.figures();
-    assert_eq!((figures.former_unreadable, figures.former_dirs), (1, 1));
+    let stats = node.stats();
+    assert_eq!((stats.former_unreadable, stats.former_dirs), (1, 1));
     assert!(!node.is_drained() && !node.has_reported_sent());
     restore();
     assert_eq!(node.run(15_000), [1]);
@@ -543,16 +553,12 @@ fn a_directory_that_cannot_be_read_is_passed_over_and_sent_when_it_can() {
 
 #[test]
 fn the_readable_part_of_a_directory_is_sent_and_the_rest_stays() {
-    let (mut node, dir) = with_one_sealed_log();
+    let (mut node, dir) = with_one_sealed_wal();
     let broken = segment_path(&dir, 2);
     symlink(&broken, &broken).unwrap();
     assert!(node.run(UNREADABLE_WAIT_MS).is_empty());
     assert_eq!(node.run(15_000), [1, 2]);
-    assert_eq!(
-        node.figures().former_unreadable,
-        1,
-        "until somebody mends it"
-    );
+    assert_eq!(node.stats().former_unreadable, 1, "until somebody mends it");
     assert!(!node.is_drained() && !node.has_reported_sent());
     assert_eq!(std::fs::read_dir(&dir).unwrap().count(), 1);
     assert!(broken.symlink_metadata().is_ok());
@@ -560,7 +566,7 @@ fn the_readable_part_of_a_directory_is_sent_and_the_rest_stays() {
 
 #[test]
 fn a_segment_that_fails_after_it_was_opened_is_given_up() {
-    let (mut node, dir) = with_one_sealed_log();
+    let (mut node, dir) = with_one_sealed_wal();
     node.run(100);
     let broken = segment_path(&dir, 1);
     std::fs::remove_file(&broken).unwrap();
@@ -575,18 +581,18 @@ fn a_segment_that_fails_after_it_was_opened_is_given_up() {
 }
 
 impl Node {
-    /// Logs one sample a minute for each target, given with its shard, job and first minute, and
+    /// Appends one sample a minute for each target, given with its shard, job and first minute, and
     /// lets the ten hours pass that this takes.
-    fn log_backlog(&mut self, targets: &[(usize, u64, &str, i64)]) {
+    fn append_backlog(&mut self, targets: &[(usize, u64, &str, i64)]) {
         for minute in 0..600 {
-            for &(shard, key, job, _) in targets.iter().filter(|one| one.3 <= minute) {
+            for &(shard, key, job, _) in targets.iter().filter(|target| target.3 <= minute) {
                 let timestamp_ms = START_MS + minute * 60_000;
                 let scrape = Scrape {
                     timestamp_ms,
                     ..Scrape::clone(&record(key, job, 1))
                 };
                 self.shards[shard]
-                    .log
+                    .wal
                     .append(Arc::new(scrape), timestamp_ms);
             }
         }
@@ -596,8 +602,8 @@ impl Node {
     /// The scraped samples that are accepted in this time. A canary is none.
     fn samples_in(&mut self, ms: u64) -> u64 {
         let sent = |node: &Self| -> u64 {
-            let outlets = node.shards.iter().flat_map(|one| &one.delivery.outlets);
-            outlets.map(|one| one.stats().samples_sent).sum()
+            let outlets = node.shards.iter().flat_map(|shard| &shard.delivery.senders);
+            outlets.map(|outlet| outlet.stats().samples_sent).sum()
         };
         let before = sent(self);
         self.run(ms);
@@ -610,7 +616,7 @@ impl Node {
         let mut node = Self::new();
         node.start(2, keys);
         node.hold_back(&[[7].into(), [].into()], &[Position::default(); 2]);
-        node.log_backlog(&[(0, 7, "a", 0), (0, 8, "a", 0), (1, 9, job, 0)]);
+        node.append_backlog(&[(0, 7, "a", 0), (0, 8, "a", 0), (1, 9, job, 0)]);
         node
     }
 }
@@ -651,22 +657,22 @@ fn a_shard_with_only_new_samples_waits_when_the_receiver_returns() {
     for (keys, failing) in [("", ""), (TENANTS, "a")] {
         let mut node = Node::new();
         node.start(2, keys);
-        node.log_backlog(&[(0, 7, "a", 0), (1, 8, "a", 599)]);
+        node.append_backlog(&[(0, 7, "a", 0), (1, 8, "a", 599)]);
         node.failing = Some(failing);
         node.run(200_000);
         node.failing = None;
         let mut all = 0;
         for _ in 0..400 {
             all += node.samples_in(100);
-            let young = node.shards[1].delivery.outlets[0].stats().samples_sent;
+            let young = node.shards[1].delivery.senders[0].stats().samples_sent;
             assert!(young == 0 || all > 580, "{all} {keys}");
         }
         assert_eq!(all, 601, "{keys}");
     }
 }
 
-fn awaited(ends: Vec<Position>) -> Awaited {
-    Awaited {
+fn awaited(ends: Vec<Position>) -> FenceWait {
+    FenceWait {
         ends,
         fences_below: u64::MAX,
         targets: None,

@@ -1,13 +1,16 @@
-//! Sums the figures of the queues that one endpoint has for a shard's logs.
+//! Sums the stats of the queues that one endpoint has for a shard's WALs.
 
 use ringscrape_remote_write::QueueStats;
 use ringscrape_remote_write::internal::RoutingStats;
 
 fn add_each(sum: &mut [u64], more: &[u64]) {
-    (sum.iter_mut().zip(more)).for_each(|(sum, more)| *sum += more);
+    sum.iter_mut()
+        .zip(more)
+        .for_each(|(sum, more)| *sum += more);
 }
 
-/// Adds what only rises. Every field is named, so that a new one cannot be forgotten.
+/// Adds the counters, but not the gauges. Every field is named, so that a new one cannot be
+/// forgotten.
 pub(super) fn add_counters(sum: &mut QueueStats, more: &QueueStats) {
     let QueueStats {
         samples_sent,
@@ -67,15 +70,15 @@ pub(super) fn add_gauges(sum: &mut QueueStats, more: &QueueStats) {
     sum.timestamp_ms_oldest_pending = oldest.into_iter().flatten().min();
 }
 
-/// Like `add_counters`.
+/// Like `add_counters`, for the routing stats.
 pub(super) fn add_routing_counters(sum: &mut RoutingStats, more: &RoutingStats) {
     let RoutingStats {
         unroutable,
         deduplicated,
         sent_as_plain,
-        has_come_too_late,
+        has_late_refusal: has_come_too_late,
         dropped,
-        tally,
+        accounting: tally,
         tenants: _,
         late_tenants: _,
         order: _,
@@ -83,9 +86,9 @@ pub(super) fn add_routing_counters(sum: &mut RoutingStats, more: &RoutingStats) 
     add_each(&mut sum.unroutable, unroutable);
     sum.deduplicated += deduplicated;
     sum.sent_as_plain += sent_as_plain;
-    sum.has_come_too_late |= has_come_too_late;
+    sum.has_late_refusal |= has_come_too_late;
     sum.dropped.add(dropped);
-    sum.tally.resent_with_proof += tally.resent_with_proof;
-    sum.tally.passed_over += tally.passed_over;
-    sum.tally.filtered_in_vain += tally.filtered_in_vain;
+    sum.accounting.confirmed_duplicates += tally.confirmed_duplicates;
+    sum.accounting.skipped += tally.skipped;
+    sum.accounting.filtered_then_discarded += tally.filtered_then_discarded;
 }

@@ -1,9 +1,10 @@
-//! Keeps a short timer pending in glommio at all times, so that it cannot sleep for long.
+//! Keeps a short timer pending in glommio at all times, so that glommio cannot sleep for long.
 //!
 //! glommio 0.9 goes to sleep with tasks ready if a completion reaches its latency ring just before
-//! it would run them. Only a timer then wakes it. No task can renew that timer, since none runs,
-//! and its waker cannot either, since the timers are borrowed. So that waker waits for a channel to
-//! connect. glommio wakes such waiters right after its timers, and the second waker renews it.
+//! it would run them. Only a timer then wakes it. No task can renew that timer, since none runs.
+//! The timer's waker cannot either, since glommio's timers are borrowed while it runs. So that
+//! waker registers a second waker, which waits for a channel to connect. glommio calls such wakers
+//! right after its timers, and the second waker renews the timer.
 
 use glommio::channels::shared_channel;
 use glommio::timer::Timer;
@@ -14,7 +15,8 @@ use std::sync::Arc;
 use std::task::{Context, Wake, Waker};
 use std::time::Duration;
 
-/// The longest sleep. The timer wakes nothing while the thread sleeps in tokio.
+/// The longest time that glommio may sleep. The timer causes no wake-ups while the thread sleeps in
+/// tokio.
 const PERIOD: Duration = Duration::from_millis(1);
 
 thread_local! {
@@ -23,29 +25,29 @@ thread_local! {
 
 struct Heartbeat {
     timer: Timer,
-    /// Connects a channel whose other end never does.
+    /// A future that waits for a channel whose other end never connects.
     connecting: LocalTask,
 }
 
 /// Ends the heartbeat of this thread when dropped.
-pub(super) struct Running;
+pub(super) struct HeartbeatGuard;
 
-impl Drop for Running {
+impl Drop for HeartbeatGuard {
     fn drop(&mut self) {
         HEARTBEAT.take();
     }
 }
 
 /// Starts the heartbeat of the calling task's executor.
-pub(super) fn start() -> Running {
+pub(super) fn start() -> HeartbeatGuard {
     let connecting = Box::pin(async {
         let (sender, _receiver) = shared_channel::new_bounded::<u8>(1);
         sender.connect().await;
     });
     let timer = Timer::new(PERIOD);
     HEARTBEAT.set(Some(Heartbeat { timer, connecting }));
-    Arc::new(Renew).wake();
-    Running
+    Arc::new(RenewWaker).wake();
+    HeartbeatGuard
 }
 
 /// Makes glommio call `waker` when it next polls for events, instead of going to sleep.
@@ -59,20 +61,20 @@ pub(super) fn wake_at_next_poll(waker: &Waker) {
 }
 
 /// The waker of the timer.
-struct Expired;
+struct ExpiryWaker;
 
-impl Wake for Expired {
+impl Wake for ExpiryWaker {
     fn wake(self: Arc<Self>) {
-        wake_at_next_poll(&Arc::new(Renew).into());
+        wake_at_next_poll(&Arc::new(RenewWaker).into());
     }
 }
 
 /// The waker that sets the timer again.
-struct Renew;
+struct RenewWaker;
 
-impl Wake for Renew {
+impl Wake for RenewWaker {
     fn wake(self: Arc<Self>) {
-        let expired = Arc::new(Expired).into();
+        let expired = Arc::new(ExpiryWaker).into();
         let mut context = Context::from_waker(&expired);
         HEARTBEAT.with_borrow_mut(|heartbeat| {
             // A timer that has expired before its poll is not registered.
@@ -115,7 +117,8 @@ mod tests {
             let (_, rest) = status.split_once("\nvoluntary_ctxt_switches:").unwrap();
             rest.split_whitespace().next().unwrap().parse::<u64>()
         };
-        let (before, began) = (sleeps().unwrap(), Instant::now());
+        let before = sleeps().unwrap();
+        let began = Instant::now();
         while sleeps().unwrap() < before + 100 {
             assert!(began.elapsed() < LIMIT, "it sleeps on");
             std::thread::sleep(Duration::from_millis(10));
@@ -133,7 +136,8 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let (done, ended) = mpsc::channel();
         let threads = ["a", "b", "c", "d"].map(|name| {
-            let (path, done) = (dir.path().join(name), done.clone());
+            let path = dir.path().join(name);
+            let done = done.clone();
             let main = move || async move {
                 let mut writing = spawn(async {
                     let file = BufferedFile::create(path).await.unwrap();

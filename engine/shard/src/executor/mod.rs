@@ -1,7 +1,7 @@
 //! Runs a shard's tasks on a dedicated thread.
 //!
 //! The main task, which is the shard's loop, and the tasks that post requests run on tokio. The
-//! tasks that work on the log run on glommio if the kernel allows io_uring, otherwise on tokio with
+//! tasks that work on the WAL run on glommio if the kernel allows io_uring, otherwise on tokio with
 //! blocking file I/O. Their functions here (`spawn`, `sleep` and so on) detect which it is.
 
 mod heartbeat;
@@ -94,7 +94,8 @@ pub(crate) fn start<F: Future<Output = ()> + 'static>(
         .on_thread_unpark(sleeper::after_wait)
         .build()
         .map_err(|error| error.to_string())?;
-    // The main task polls channels without awaiting them, so tokio must not put any of that off.
+    // The main task polls channels without awaiting them, so tokio's cooperative scheduling must
+    // not make them report that they are empty.
     let main =
         move || -> LocalTask { Box::pin(tokio::task::coop::unconstrained(async { main().await })) };
     match io {
@@ -126,9 +127,9 @@ fn pin_to(core: usize) {
     }
 }
 
-/// Whether this thread's tasks that work on the log run on tokio.
+/// Whether this thread's tasks that work on the WAL run on tokio.
 pub(crate) fn is_on_tokio() -> bool {
-    !uring::is_here() && tokio::runtime::Handle::try_current().is_ok()
+    !uring::is_uring_thread() && tokio::runtime::Handle::try_current().is_ok()
 }
 
 /// A task spawned on the current thread.
@@ -154,14 +155,15 @@ impl Task {
     }
 }
 
-/// Starts a task that works on the log. It makes progress only if the main task calls `run_tasks`.
+/// Starts a task that works on the WAL. It makes progress only if the main task calls `run_tasks`.
 /// If it panics, so does the main task's next sleep.
 pub(crate) fn spawn(task: impl Future<Output = ()> + 'static) -> Task {
     // Boxed, so that glommio's task code is compiled once.
     let task: LocalTask = Box::pin(async {
-        // tokio would go on without the task, and glommio would end without the main task knowing.
+        // Without this, tokio would continue without the task, and glommio would exit without
+        // telling the main task.
         if let Err(panic) = AssertUnwindSafe(task).catch_unwind().await {
-            sleeper::pass_on(panic);
+            sleeper::forward_panic(panic);
         }
     });
     match is_on_tokio() {
@@ -245,7 +247,9 @@ pub(crate) fn run_test<T: Send + 'static, F: Future<Output = T> + 'static>(
     let thread = start(io, "test", None, main).expect("a thread");
     assert_eq!(thread.io(), io);
     thread.join();
-    (ended.try_recv()).unwrap_or_else(|_| panic!("failed on {io:?}"))
+    ended
+        .try_recv()
+        .unwrap_or_else(|_| panic!("failed on {io:?}"))
 }
 
 /// The error with which a thread ends after this panic.
@@ -340,10 +344,10 @@ pub(crate) mod tests {
             far.set_nonblocking(true).unwrap();
             let (done, ended) = mpsc::channel();
             let main = move || async move {
-                let (answer, mut answered) = tokio::sync::oneshot::channel();
+                let (reply, mut response) = tokio::sync::oneshot::channel();
                 task::spawn(async move {
                     let mut far = tokio::net::UnixStream::from_std(far).unwrap();
-                    answer.send(far.read_u8().await.unwrap()).unwrap();
+                    reply.send(far.read_u8().await.unwrap()).unwrap();
                 });
                 let sleeper = Sleeper::new().unwrap();
                 // An expired timer must not disturb the next sleep.
@@ -351,7 +355,7 @@ pub(crate) mod tests {
                 sleeper.sleep(short, false).await.unwrap();
                 done.send(0).unwrap();
                 loop {
-                    if let Some(byte) = futures_util::future::poll_immediate(&mut answered).await {
+                    if let Some(byte) = futures_util::future::poll_immediate(&mut response).await {
                         return done.send(byte.unwrap()).unwrap();
                     }
                     sleeper.sleep(HOUR, false).await.unwrap();

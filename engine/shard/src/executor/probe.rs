@@ -1,4 +1,4 @@
-//! Tries what glommio needs from the kernel, because glommio panics or ends the process if
+//! Checks that the kernel has what glommio needs, because glommio panics or ends the process if
 //! something is missing.
 
 use io_uring::{IoUring, Probe, opcode};
@@ -58,7 +58,7 @@ fn run(depth: u32, shards: usize) -> Result<(), String> {
     }
     let polled: std::io::Result<IoUring> = IoUring::builder().setup_iopoll().build(depth);
     polled.map_err(refused("a ring for polled I/O"))?;
-    // SAFETY: this operation refers to no memory. The queue is empty, so it has room.
+    // SAFETY: this operation refers to no memory. The queue is empty, so it has space.
     let _ = unsafe { ring.submission().push(&opcode::Nop::new().build()) };
     ring.submit().map_err(refused("io_uring_enter"))?;
     Ok(())

@@ -16,21 +16,22 @@ use tokio::io::Interest;
 use tokio::io::unix::AsyncFd;
 
 thread_local! {
-    /// The main task, while it sleeps with file operations running.
-    static AWAITS_DISK: Cell<Option<Waker>> = const { Cell::new(None) };
+    /// The main task's waker, while it sleeps with file operations running.
+    static DISK_WAKER: Cell<Option<Waker>> = const { Cell::new(None) };
     /// The panic of another task of this thread.
     static PANIC: Cell<Option<Box<dyn Any + Send>>> = const { Cell::new(None) };
 }
 
 /// Makes the main task's next sleep resume this panic.
-pub(super) fn pass_on(panic: Box<dyn Any + Send>) {
+pub(super) fn forward_panic(panic: Box<dyn Any + Send>) {
     PANIC.set(Some(panic));
 }
 
-/// To be called whenever tokio's wait returns. glommio does not give out its rings, so they cannot
-/// be waited for. But the kernel interrupts the thread's wait when it completes their operations.
+/// Wakes the main task if it waits for the disk. Call it whenever tokio's wait returns. glommio
+/// does not expose its rings, so tokio cannot wait for them, but the kernel interrupts the thread's
+/// wait when it completes their operations.
 pub(super) fn after_wait() {
-    if let Some(main) = AWAITS_DISK.take() {
+    if let Some(main) = DISK_WAKER.take() {
         main.wake();
     }
 }
@@ -68,17 +69,20 @@ impl Sleeper {
         }
         // Setting the timer also resets it, so it is never read.
         let expiration = Expiration::OneShot(TimeSpec::from_duration(time));
-        (self.0.get_ref().0).set(expiration, TimerSetTimeFlags::empty())?;
+        self.0
+            .get_ref()
+            .0
+            .set(expiration, TimerSetTimeFlags::empty())?;
         let mut has_slept = false;
         poll_fn(|context| {
             if std::mem::replace(&mut has_slept, true) {
-                AWAITS_DISK.set(None);
+                DISK_WAKER.set(None);
                 return Poll::Ready(Ok(()));
             }
             while let Poll::Ready(earlier) = self.0.poll_read_ready(context) {
                 earlier?.clear_ready();
             }
-            AWAITS_DISK.set(awaits_disk.then(|| context.waker().clone()));
+            DISK_WAKER.set(awaits_disk.then(|| context.waker().clone()));
             Poll::Pending
         })
         .await

@@ -1,5 +1,5 @@
 //! Runs a shard on glommio, which is kept from sleeping: the shard sleeps in tokio, and gives
-//! glommio a turn while the log has work.
+//! glommio a turn while the WAL has work.
 //!
 //! glommio 0.9 cannot wait for tokio's sockets, and its sleep costs an interrupt on every core. Its
 //! preemption timer is set never to expire, because that can send it to sleep too; see `heartbeat`.
@@ -14,18 +14,19 @@ use std::time::Duration;
 use tokio::runtime::Runtime;
 
 /// Size of the buffers registered with the executor's io_uring rings. It can be small, because the
-/// log writes through the page cache.
+/// WAL writes through the page cache.
 const IO_MEMORY_BYTES: usize = 64 << 10;
-/// Queue depth of the executor's io_uring rings. Only the log's few tasks use them, and glommio
+/// Queue depth of the executor's io_uring rings. Only the WAL's few tasks use them, and glommio
 /// allocates 1.3 KiB for each entry. It also preempts after this many completions in one turn.
 pub(super) const RING_DEPTH: usize = 32;
 const NEVER: Duration = Duration::from_secs(100 * 365 * 24 * 3600);
-/// How often one turn submits file operations, if each time some complete at once.
+/// The most times that one turn of glommio submits file operations. It submits again whenever some
+/// have completed at once.
 const ROUNDS_MAX: usize = 4;
 
 thread_local! {
     /// Whether this thread was started by `start`.
-    static IS_HERE: Cell<bool> = const { Cell::new(false) };
+    static IS_URING_THREAD: Cell<bool> = const { Cell::new(false) };
     /// Whether `name_helper` was called on this thread.
     static IS_NAMED: Cell<bool> = const { Cell::new(false) };
     /// Whether the main task waits for glommio to have a turn.
@@ -42,7 +43,7 @@ pub(super) fn start(
     main: impl FnOnce() -> LocalTask + Send + 'static,
 ) -> Result<ExecutorJoinHandle<()>, String> {
     let run = move || async move {
-        IS_HERE.set(true);
+        IS_URING_THREAD.set(true);
         // glommio would panic if it could not pin the thread.
         if let Some(core) = core {
             super::pin_to(core);
@@ -63,12 +64,12 @@ pub(super) fn start(
         .map_err(|error| error.to_string())
 }
 
-pub(super) fn is_here() -> bool {
-    IS_HERE.get()
+pub(super) fn is_uring_thread() -> bool {
+    IS_URING_THREAD.get()
 }
 
-/// Names glommio's helper thread, which calls this. It has inherited the shard's name, so tools
-/// would count its work as the shard's.
+/// Names the calling thread, which is glommio's helper thread. It has inherited the shard's name,
+/// so tools would count its work as the shard's.
 pub(super) fn name_helper() {
     if !IS_NAMED.replace(true) {
         // Without `/proc` it keeps its name, which does no harm.

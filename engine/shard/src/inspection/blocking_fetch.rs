@@ -14,11 +14,11 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-/// How long an address is waited for, if there is another.
-const CONNECT_TIME: Duration = Duration::from_secs(1);
+/// How long to wait for a connection to one address before trying the next.
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// Takes the body of a response, like a `BodySink`.
-pub(super) trait Body {
+/// Consumes the body of a response, like a `BodySink`.
+pub(super) trait BodyConsumer {
     fn begin(&mut self, dialect: Dialect);
     /// Returns the number of bytes consumed.
     fn read(&mut self, bytes: &[u8], is_last: bool) -> Result<usize, FetchError>;
@@ -32,7 +32,7 @@ pub(super) fn fetch(
     rules: &ScrapeRules,
     access: Arc<Access>,
     deadline: Instant,
-    body: &mut dyn Body,
+    body: &mut dyn BodyConsumer,
 ) -> Result<FetchStats, FetchError> {
     if let Some(reason) = &target.blocked {
         return Err(failure(reason));
@@ -53,14 +53,14 @@ pub(super) fn fetch(
         host: host.to_owned(),
         reason,
     })?;
-    let sink = &mut Sink {
+    let sink = &mut FetchSink {
         body,
         unresolved: None,
         result: None,
     };
     let mut fetcher = Fetcher::new(FetcherLimits::default()).map_err(failure)?;
     fetcher.start(0, Arc::new(request), addresses.into(), now(), sink);
-    let mut next_address_at = Instant::now() + CONNECT_TIME;
+    let mut next_address_at = Instant::now() + CONNECT_TIMEOUT;
     while sink.result.is_none() {
         if let Some((host, port)) = sink.unresolved.take() {
             fetcher.resolved(0, &host, resolve(&host, port, deadline), now(), sink);
@@ -72,7 +72,7 @@ pub(super) fn fetch(
             break;
         } else if time >= next_address_at {
             fetcher.try_next_address(0, now(), sink);
-            next_address_at = time + CONNECT_TIME;
+            next_address_at = time + CONNECT_TIMEOUT;
         } else if !has_more && sink.result.is_none() && sink.unresolved.is_none() {
             let pause = deadline.min(next_address_at) - time;
             fetcher.wait(Some(pause), true).map_err(failure)?;
@@ -94,27 +94,29 @@ fn resolve(host: &str, port: u16, deadline: Instant) -> Result<Vec<SocketAddr>, 
         Host::Address(addresses) => return Ok(addresses.to_vec()),
         Host::Name(name) => name.host,
     };
-    let (answer, answered) = std::sync::mpsc::channel();
+    let (reply, response) = std::sync::mpsc::channel();
     let limit = deadline.saturating_duration_since(Instant::now());
     hosts::look_up(
         name,
         None,
         limit,
-        Box::new(move |one| drop(answer.send(one))),
+        Box::new(move |result| drop(reply.send(result))),
     );
-    let found = answered.recv_timeout(limit).or(Err("no answer in time"))?;
+    let found = response
+        .recv_timeout(limit)
+        .or(Err("no response in time"))?;
     let found = found.map_err(|error| error.to_string())?;
     Ok(found.with_port(port).collect())
 }
 
-struct Sink<'a> {
-    body: &'a mut dyn Body,
-    /// The host and port to which a redirect leads.
+struct FetchSink<'a> {
+    body: &'a mut dyn BodyConsumer,
+    /// The host and port of a redirect, which must be resolved.
     unresolved: Option<(String, u16)>,
     result: Option<Result<FetchStats, FetchError>>,
 }
 
-impl BodySink for Sink<'_> {
+impl BodySink for FetchSink<'_> {
     fn head(&mut self, _: u32, dialect: Dialect) -> Result<(), FetchError> {
         self.body.begin(dialect);
         Ok(())

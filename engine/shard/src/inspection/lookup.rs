@@ -1,12 +1,12 @@
-//! Finds the target that a question is about, and its last scrape.
+//! Finds the target that a request is about, and its last scrape.
 
-use super::View;
+use super::ShardView;
 use crate::clock;
-use crate::targets::cardinality::census::Scraped;
+use crate::targets::cardinality::census::ScrapedTarget;
 use crate::targets::{TargetEntry, Targets};
 use ringscrape_config::ScrapeConfig;
 
-/// Why a question has no answer.
+/// Why a request about a target failed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum InspectError {
     /// The shard has ended.
@@ -15,9 +15,10 @@ pub enum InspectError {
     /// No shard has the target.
     #[error("it does not scrape this target; the target may have just moved")]
     NoSuchTarget,
-    /// The question asks for the content of a response that must not be quoted.
+    /// The request asks for the response body of a target from a stored configuration, which must
+    /// not be revealed.
     #[error("the target is of a stored configuration, whose responses are never quoted")]
-    Stored,
+    StoredConfig,
 }
 
 pub(super) fn find(targets: &Targets, key: u64) -> Result<&TargetEntry, InspectError> {
@@ -26,29 +27,34 @@ pub(super) fn find(targets: &Targets, key: u64) -> Result<&TargetEntry, InspectE
     entry.ok_or(InspectError::NoSuchTarget)
 }
 
-/// A target's last scrape. After a move that is the previous owner's, until the first one here.
-pub(super) fn scraped<'a>(shard: &'a View, entry: &'a TargetEntry) -> Option<Scraped<'a>> {
-    let (target, recent) = (&entry.target, &entry.recent);
+/// A target's last scrape. For a target that has moved here and has not been scraped yet, this is
+/// the previous owner's last scrape.
+pub(super) fn last_scrape_of<'a>(
+    shard: &'a ShardView,
+    entry: &'a TargetEntry,
+) -> Option<ScrapedTarget<'a>> {
+    let target = &entry.target;
+    let recent = &entry.recent;
     if let Some((logged, state)) = recent.layout.as_ref().zip(entry.known_state()) {
-        return Some(Scraped {
+        return Some(ScrapedTarget {
             target,
-            own: state.target(),
-            logged,
+            labels: state.target(),
+            layout: logged,
             body: recent.has_scrape().then_some((state, recent)),
         });
     }
     let last = shard.scrapes.handovers.last_scrape(target.key.0)?;
-    (entry.from_ms <= clock::now_ms()).then(|| Scraped {
+    (entry.from_ms <= clock::now_ms()).then(|| ScrapedTarget {
         target,
-        own: &last.target,
-        logged: &last.layout,
+        labels: &last.target,
+        layout: &last.layout,
         body: None,
     })
 }
 
-pub(super) fn quotable(config: &ScrapeConfig) -> Result<(), InspectError> {
+pub(super) fn check_may_show_body(config: &ScrapeConfig) -> Result<(), InspectError> {
     match config.rules.is_stored() {
-        true => Err(InspectError::Stored),
+        true => Err(InspectError::StoredConfig),
         false => Ok(()),
     }
 }

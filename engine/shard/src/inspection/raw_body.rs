@@ -1,8 +1,8 @@
 //! Fetches a target once for a person to read, with the client and credentials of its scrapes.
 //!
-//! It has a connection and a thread of its own, so the target's scrapes are not touched.
+//! It has a connection and a thread of its own, so the target's scrapes are not affected.
 
-use super::blocking_fetch::{self, Body};
+use super::blocking_fetch::{self, BodyConsumer};
 use crate::interface::ClientKey;
 use crate::targets::recent::body_text;
 use ringscrape_client::credentials::Credentials;
@@ -15,15 +15,15 @@ use serde::{Deserialize, Serialize};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-/// The longest that a fetch may take. Another node waits ten seconds for an answer.
-const TIME_MAX: Duration = Duration::from_secs(8);
+/// The longest that a fetch may take. Another node waits ten seconds for a response.
+const FETCH_TIMEOUT: Duration = Duration::from_secs(8);
 /// The fetch ends when the body has this size.
 const BODY_BYTES_MAX: usize = 1 << 20;
 
-/// What a target has answered.
+/// A target's response, for display.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
-pub struct Fetched {
+pub struct RawBody {
     /// Why the fetch has failed; empty if it has not. The body is not parsed.
     pub error: String,
     /// The uncompressed body, or its start.
@@ -35,11 +35,11 @@ pub struct Fetched {
 }
 
 /// Fetches `target`, whose job must not be of a stored configuration.
-pub(super) async fn fetch(target: Arc<Target>) -> Fetched {
+pub(super) async fn fetch(target: Arc<Target>) -> RawBody {
     let job = &target.scrape_config;
     assert!(!job.rules.is_stored(), "BUG: a stored job's body is quoted");
     let began = Instant::now();
-    let deadline = began + TIME_MAX.min(Duration::from_millis(target.timeout_ms));
+    let deadline = began + FETCH_TIMEOUT.min(Duration::from_millis(target.timeout_ms));
     let credentials = Credentials::for_scrapes(job.http_client.clone(), None);
     let mut response = Response::default();
     // As in a scrape, certificates are loaded for `http` only if a redirect or proxy needs them.
@@ -57,9 +57,11 @@ pub(super) async fn fetch(target: Arc<Target>) -> Fetched {
         let target = target.clone();
         let fetched = task::blocking(move || {
             let mut response = Response::default();
-            // Nobody can read protobuf.
+            // The body is for a person to read, so do not ask for protobuf.
             let mut rules = ScrapeRules::clone(&target.scrape_config.rules);
-            (rules.scrape_protocols).retain(|one| *one != ScrapeProtocol::PrometheusProto);
+            rules
+                .scrape_protocols
+                .retain(|protocol| *protocol != ScrapeProtocol::PrometheusProto);
             let result = access.and_then(|access| {
                 blocking_fetch::fetch(&target, &rules, access, deadline, &mut response)
             });
@@ -71,9 +73,9 @@ pub(super) async fn fetch(target: Arc<Target>) -> Fetched {
             break;
         }
     }
-    Fetched {
+    RawBody {
         error: match response.result {
-            Some(Err(error)) if error.cause() != CUT => error.to_string(),
+            Some(Err(error)) if error.cause() != TRUNCATED_CAUSE => error.to_string(),
             Some(_) => String::new(),
             None => "the fetch was given up".to_owned(),
         },
@@ -83,8 +85,8 @@ pub(super) async fn fetch(target: Arc<Target>) -> Fetched {
     }
 }
 
-/// The cause of the error with which the rest of a long body is refused.
-const CUT: &str = "cut";
+/// The cause of the error that aborts the fetch of a body that is too long.
+const TRUNCATED_CAUSE: &str = "cut";
 
 #[derive(Default)]
 struct Response {
@@ -95,13 +97,13 @@ struct Response {
 
 impl Response {
     fn keep(&mut self, bytes: &[u8]) {
-        let room = BODY_BYTES_MAX - self.body.len();
-        self.is_cut |= bytes.len() > room;
-        self.body.extend(&bytes[..bytes.len().min(room)]);
+        let capacity = BODY_BYTES_MAX - self.body.len();
+        self.is_cut |= bytes.len() > capacity;
+        self.body.extend(&bytes[..bytes.len().min(capacity)]);
     }
 }
 
-impl Body for Response {
+impl BodyConsumer for Response {
     fn begin(&mut self, _: Dialect) {
         self.body.clear();
     }
@@ -111,7 +113,7 @@ impl Body for Response {
         let message = String::new();
         match self.is_cut {
             true => Err(FetchError::Body {
-                cause: CUT,
+                cause: TRUNCATED_CAUSE,
                 message,
             }),
             false => Ok(bytes.len()),

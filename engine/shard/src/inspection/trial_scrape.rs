@@ -1,6 +1,7 @@
-//! Scrapes a target once, without a shard or a log, and lists the series that would be logged.
+//! Scrapes a target once, without a shard or a WAL, and lists the series that would be written to
+//! the WAL.
 
-use super::blocking_fetch::{self, Body};
+use super::blocking_fetch::{self, BodyConsumer};
 use crate::clock;
 use crate::interface::ClientKey;
 use crate::scraping::error_text;
@@ -11,7 +12,7 @@ use ringscrape_model::labels::Labels;
 use ringscrape_runtime::task;
 use ringscrape_scrape::listing::SeriesReader;
 use ringscrape_scrape::matcher::Tables;
-use ringscrape_scrape::{BodyReader, Failure, Need, Outcome, Report, TargetState, fail};
+use ringscrape_scrape::{BodyReader, Failure, MemoryNeed, Outcome, Report, TargetState, fail};
 use ringscrape_target::Target;
 use ringscrape_wal::definition as wal;
 use std::collections::{HashMap, HashSet};
@@ -55,7 +56,7 @@ impl Scraper {
     pub fn scrape(&self, target: &Target) -> Scraped {
         let deadline = Instant::now() + Duration::from_millis(target.timeout_ms);
         let logged = wal::Target::new(target.key.0, target.labels.to_pairs());
-        let mut reading = Reading {
+        let mut reading = TrialReader {
             tables: Tables::new(),
             state: TargetState::new(logged.clone(), target.rules()),
             reader: None,
@@ -90,7 +91,10 @@ impl Scraper {
             needs_tls,
         };
         let create = || Credentials::for_scrapes(key.config.clone(), key.networks.clone());
-        let mut known = (self.credentials.lock()).unwrap_or_else(PoisonError::into_inner);
+        let mut known = self
+            .credentials
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner);
         let credentials = known.entry(key.clone());
         let credentials = credentials.or_insert_with(|| Arc::new(create())).clone();
         drop(known);
@@ -106,13 +110,13 @@ impl Scraper {
     }
 }
 
-struct Reading {
+struct TrialReader {
     tables: Tables,
     state: TargetState,
     reader: Option<BodyReader>,
 }
 
-impl Reading {
+impl TrialReader {
     /// The record of the scrape, and the text of its error.
     fn finish(mut self, error: Option<FetchError>) -> (Outcome, Option<String>) {
         let now_ms = clock::now_ms();
@@ -127,7 +131,10 @@ impl Reading {
         let is_complete = |reader: &BodyReader| error.is_none() || reader.is_past_limit();
         if let Some(reader) = self.reader.filter(is_complete) {
             let outcome = reader.finish(&mut self.tables, &mut self.state, &report);
-            let text = (outcome.error.as_ref()).map(|error| error_text::scrape_error(error, false));
+            let text = outcome
+                .error
+                .as_ref()
+                .map(|error| error_text::scrape_error(error, false));
             return (outcome, text);
         }
         let text = error.map_or_else(
@@ -140,7 +147,7 @@ impl Reading {
     }
 }
 
-impl Body for Reading {
+impl BodyConsumer for TrialReader {
     fn begin(&mut self, dialect: Dialect) {
         self.reader = Some(BodyReader::begin(&mut self.tables, &self.state, dialect));
     }
@@ -149,10 +156,11 @@ impl Body for Reading {
         let Some(reader) = &mut self.reader else {
             return Ok(bytes.len());
         };
-        let mut allows = |need: Need| need.peak_bytes() <= NEED_BYTES_MAX;
-        // `finish` reports an error of syntax.
+        let mut allows = |need: MemoryNeed| need.peak_bytes() <= NEED_BYTES_MAX;
+        // A syntax error is ignored here, because `finish` reports it.
         let fed = reader.feed_within(bytes, is_last, &mut allows);
-        let (cause, need) = ("series", reader.need());
+        let cause = "series";
+        let need = reader.memory_need();
         if !allows(need) {
             let message = "the page needs more than 1 GiB of memory".to_owned();
             return Err(FetchError::Body { cause, message });
@@ -172,7 +180,9 @@ fn series_of(outcome: &Outcome, target: &wal::Target) -> Scraped {
     let skipped = sides.map_or(&[][..], |sides| &sides.skipped);
     let histograms = sides.iter().flat_map(|sides| &sides.histograms);
     let histograms: HashSet<u32> = histograms.map(|histogram| histogram.index).collect();
-    let (mut scraped, mut reader, mut index) = (Scraped::default(), SeriesReader::default(), 0);
+    let mut scraped = Scraped::default();
+    let mut reader = SeriesReader::default();
+    let mut index = 0;
     for run in &outcome.layout.runs {
         reader.read_block(&run.block, run.from..run.to, &mut |series| {
             if skipped.binary_search(&index).is_err() {

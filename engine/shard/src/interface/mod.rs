@@ -1,19 +1,20 @@
-//! Defines the plain data that goes into a shard and comes out of it, which all rooms may use.
+//! Defines the plain data that goes into a shard and comes out of it. All modules of the crate may
+//! use it.
 
-pub mod figures;
 pub mod intervals;
 pub mod latency;
 pub(crate) mod options;
+pub mod stats;
 pub mod status;
 
 pub use ringscrape_assignment::{Ending, OwnSlots, Until};
 use ringscrape_client::credentials::Credentials;
 use ringscrape_cluster::member::JobId;
-use ringscrape_config::Endpoint;
+use ringscrape_config::EndpointConfig;
 use ringscrape_fetch::Access;
 use ringscrape_model::http_client::HttpClientConfig;
 use ringscrape_model::networks::Networks;
-use ringscrape_remote_write::internal::{Form, Outgoing};
+use ringscrape_remote_write::internal::{Form, OutgoingRequest};
 use ringscrape_remote_write::post;
 use ringscrape_target::{CompactTarget, Target};
 use ringscrape_wal::definition::Route;
@@ -74,7 +75,7 @@ pub struct JobCost {
 #[derive(Debug)]
 pub struct Link {
     /// The endpoint's settings.
-    pub endpoint: Arc<Endpoint>,
+    pub endpoint: Arc<EndpointConfig>,
     /// New channels, or `None` to keep the current ones.
     pub channel: Option<Channel>,
     /// The protocol version and compression that the receiver accepted in the previous run.
@@ -88,17 +89,17 @@ pub struct Channel {
     pub requests: Box<dyn Requests>,
     /// At most one response per request, and updates of how many requests the shard may have in
     /// flight.
-    pub answers: mpsc::UnboundedReceiver<post::PosterReply>,
+    pub responses: mpsc::UnboundedReceiver<post::PosterReply>,
 }
 
 /// Where a shard puts its requests to one endpoint.
 pub trait Requests: std::fmt::Debug + Send {
-    /// Takes a request of this shard, or returns it if there is no room.
-    fn offer(&self, shard: ShardIndex, request: Outgoing) -> Option<Outgoing>;
+    /// Takes a request of this shard, or returns it if there is no space.
+    fn offer(&self, shard: ShardIndex, request: OutgoingRequest) -> Option<OutgoingRequest>;
 }
 
-impl Requests for mpsc::Sender<Outgoing> {
-    fn offer(&self, _: ShardIndex, request: Outgoing) -> Option<Outgoing> {
+impl Requests for mpsc::Sender<OutgoingRequest> {
+    fn offer(&self, _: ShardIndex, request: OutgoingRequest) -> Option<OutgoingRequest> {
         Some(self.try_send(request).err()?.into_inner())
     }
 }
@@ -114,7 +115,8 @@ pub struct CompactAssignment {
     pub forced_error: Option<ForcedError>,
     /// The period in which this node scrapes the target.
     pub slots: OwnSlots,
-    /// Whether it has just come into being, so that the first values of its counters are increases.
+    /// Whether the target has only just come into existence, so that the first values of its
+    /// counters count as increases.
     pub is_new: bool,
 }
 
@@ -143,7 +145,7 @@ pub enum FromShard {
     Ready,
     /// Never sent: a shard looks up names itself.
     Resolve(HostPort),
-    /// Asks the control loop to load a job's credentials; the answer is the message `Access`.
+    /// Asks the control loop to load a job's credentials; the response is the message `Access`.
     Access(ClientKey),
     /// The series of targets that move to another node, without values. Holds at most
     /// `HANDOVERS_PER_MESSAGE_MAX` targets.
@@ -153,15 +155,15 @@ pub enum FromShard {
         /// The last scrape of each target.
         scrapes: Vec<Arc<Scrape>>,
     },
-    /// Last scrapes from logs written with a different number of shards, to be forwarded to the
+    /// Last scrapes from WALs written with a different number of shards, to be forwarded to the
     /// shards that now have their targets. Holds at most `HANDOVERS_PER_MESSAGE_MAX` scrapes.
     OldLogScrapes(Vec<Arc<Scrape>>),
-    /// This shard has sent its part of one generation of old logs (those written before one change
+    /// This shard has sent its part of one generation of old WALs (those written before one change
     /// of the shard count) to an endpoint.
     OldLogsSent {
         /// The endpoint's identity.
         endpoint: String,
-        /// Identifies the old logs by the change of the shard count that left them behind.
+        /// Identifies the old WALs by the change of the shard count that left them behind.
         generation: u64,
     },
     /// The shard stalled for longer than `standstill_ms`, so other nodes may have taken its
@@ -189,7 +191,7 @@ pub struct AccessAnswer {
     pub key: ClientKey,
     /// The loaded settings, or the error with which scrapes fail.
     pub access: Result<Arc<Access>, String>,
-    /// Whether the answer can never change, so that it needs no refresh.
+    /// Whether the response can never change, so that it needs no refresh.
     pub is_final: bool,
     /// Never read by the shard. Holding this reference keeps the cached tokens and TLS settings
     /// alive for as long as targets use them.
@@ -213,13 +215,13 @@ pub struct Condition {
     pub targets_up: u64,
     /// Targets whose last scrape failed, among the jobs that the cluster shares.
     pub targets_down: u64,
-    /// Counts the failed writes to the log.
+    /// Counts the failed writes to the WAL.
     pub write_failures: u64,
     /// Whether writing is paused after a failure.
-    pub is_log_suspended: bool,
-    /// Whether that failure is a disk that does not answer.
+    pub is_wal_suspended: bool,
+    /// Whether the WAL's disk has stalled: operations neither complete nor fail.
     #[doc(hidden)]
-    pub is_log_stalled: bool,
+    pub is_wal_stalled: bool,
     /// Whether scrapes have lately been skipped for lack of CPU.
     #[doc(hidden)]
     pub is_short_of_cpu: bool,

@@ -13,28 +13,28 @@ pub struct ShardOptions {
     pub shard: ShardIndex,
     /// The number of shards.
     pub shard_count: usize,
-    /// The I/O backend for scrapes and the log.
+    /// The I/O backend for scrapes and the WAL.
     pub io: Io,
     /// The core to pin the thread to, if any.
     pub core: Option<usize>,
-    /// Logs of earlier shard counts, oldest first.
+    /// The WALs of earlier shard counts, oldest first.
     pub former: Arc<[OldShardLog]>,
     /// The storage directory.
     pub storage_path: PathBuf,
-    /// When the log is synced.
+    /// When the WAL is synced.
     pub sync: SyncPolicy,
-    /// Cap on the bytes of the logs, for each shard; 0 = none. The shards share the sum.
+    /// The limit on the bytes of the WALs, per shard; 0 for none. The shards pool their limits.
     pub retention_bytes_max: u64,
     /// Cap on the age of unsent samples; 0 = none.
     pub retention_age_ms_max: u64,
-    /// The most connections that are kept open, for each shard. The shards share the sum.
+    /// The most connections that are kept open, per shard. The shards pool their limits.
     pub connections_max: usize,
     /// If the loop runs this much later than planned, the shard pauses scraping until
     /// the message `Resume`. 0 turns the check off.
     pub standstill_ms: u64,
 }
 
-/// One shard's log from a run with a different shard count.
+/// One shard's WAL from a run with a different shard count.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct OldShardLog {
     /// Increases with each change of the shard count. Lower generations hold older samples.

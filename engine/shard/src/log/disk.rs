@@ -1,4 +1,4 @@
-//! Defines the file operations that writing the log needs, so that tests can supply a faulty disk.
+//! Defines the file operations that writing the WAL needs, so that tests can supply a faulty disk.
 
 use ringscrape_wal::error::WriteFailure;
 use ringscrape_wal::storage::Storage;
@@ -11,7 +11,7 @@ use std::time::{Duration, Instant};
 /// A failed file operation.
 #[derive(Debug)]
 pub struct Failed {
-    /// The kind of failure, which decides how the log reacts.
+    /// The kind of failure, which decides how the WAL reacts.
     pub failure: WriteFailure,
     /// The underlying error.
     pub error: io::Error,

@@ -1,9 +1,9 @@
-//! Writes the pending bytes of a shard's log to segment files and syncs them.
+//! Writes the pending bytes of a shard's WAL to segment files and syncs them.
 //!
 //! Writing, syncing and thinning (rewriting a segment without its acknowledged records) are
 //! separate tasks, so that a slow sync does not delay writes to the page cache. The shard's loop
 //! wakes them through [`Driver::poll`], so they need no wake-ups of their own. No task borrows the
-//! log across an await.
+//! WAL across an await.
 //!
 //! After a failed write or sync the segment is abandoned and records stay in memory. A failed fsync
 //! is never repeated, because the kernel may have dropped the pages. `retry.rs` resumes writing.
@@ -18,16 +18,16 @@ mod watch;
 use super::SyncPolicy;
 use super::disk::{Disk, Failed};
 use super::files::FileSystem;
-use super::folder::Folder;
+use super::folder::StorageFolder;
 use super::gate::Gate;
-use super::pace::{LogState, Pace};
-use super::resting::Resting;
+use super::pace::{DiskSchedule, WalState};
+use super::resting::IdleCursors;
 use futures_util::future::join4;
-use ringscrape_config::Endpoint;
+use ringscrape_config::EndpointConfig;
 use ringscrape_wal::caps::CapAlarms;
 use ringscrape_wal::log::{ShardLog, Write};
 use ringscrape_wal::scrape::Position;
-use stall::Waiting;
+use stall::StallTimer;
 use std::cell::{Cell, RefCell};
 use std::collections::VecDeque;
 use std::path::{Path, PathBuf};
@@ -36,7 +36,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 use thinning::ThinningTask;
 use tracing::error;
-use watch::Watch;
+use watch::FileWatch;
 
 /// How often a failing disk is retried at shutdown.
 const STOP_ATTEMPTS: u32 = 3;
@@ -50,37 +50,37 @@ pub struct DriverOptions {
     pub first_segment: u64,
     /// When to sync.
     pub sync: SyncPolicy,
-    /// How long the cursor (read position in the log) of a removed endpoint is kept, in
+    /// How long the cursor (read position in the WAL) of a removed endpoint is kept, in
     /// milliseconds. Usually 24 h.
     pub cursor_keep_ms: i64,
     /// The wall clock, milliseconds since the Unix epoch.
     pub now_ms: fn() -> i64,
 }
 
-/// Writes one shard's log to disk.
+/// Writes one shard's WAL to disk.
 #[derive(Debug)]
-pub struct Driver<D: Disk = FileSystem>(Rc<Shared<D>>);
+pub struct Driver<D: Disk = FileSystem>(Rc<DriverState<D>>);
 
 #[derive(Debug)]
-struct Shared<D: Disk> {
+struct DriverState<D: Disk> {
     disk: D,
-    log: Rc<RefCell<ShardLog>>,
+    wal: Rc<RefCell<ShardLog>>,
     options: DriverOptions,
-    endpoints: RefCell<Vec<Arc<Endpoint>>>,
+    endpoints: RefCell<Vec<Arc<EndpointConfig>>>,
     /// The segment that is being written.
-    current: RefCell<Option<OpenFile<D::File>>>,
+    open_segment: RefCell<Option<OpenFile<D::File>>>,
     /// Finished segments that wait to be synced and closed.
-    closing: RefCell<VecDeque<OpenFile<D::File>>>,
-    stop: Cell<bool>,
+    finished_segments: RefCell<VecDeque<OpenFile<D::File>>>,
+    is_stopping: Cell<bool>,
     is_restoring: Cell<bool>,
-    writing: Gate,
-    syncing: Gate,
-    write_wait: Waiting,
-    sync_wait: Waiting,
+    write_gate: Gate,
+    sync_gate: Gate,
+    write_wait: StallTimer,
+    sync_wait: StallTimer,
     /// The number of running operations, including recovery.
-    active: Cell<u32>,
-    pace: RefCell<Pace>,
-    resting: RefCell<Resting>,
+    operations_running: Cell<u32>,
+    schedule: RefCell<DiskSchedule>,
+    idle_cursors: RefCell<IdleCursors>,
     /// Whether it is time to delete segments and save the cursors.
     housekeeping_due: Cell<bool>,
     /// For which endpoints a warning has been logged that their backlog is close to a size or age
@@ -88,12 +88,13 @@ struct Shared<D: Disk> {
     cap_alarms: RefCell<CapAlarms>,
     /// The cursor file, opened by the first save.
     cursor_file: RefCell<Option<Rc<D::File>>>,
-    /// The position before which the synced cursors have everything acknowledged.
+    /// The position before which all records are acknowledged, according to the cursors that were
+    /// last synced to disk.
     synced_low_water: Cell<Option<Position>>,
     /// After a failure, the time of the next attempt and the current backoff.
     retry: Cell<Option<(Instant, Duration)>>,
-    thin: ThinningTask,
-    watch: Watch,
+    thinning: ThinningTask,
+    file_watch: FileWatch,
 }
 
 #[derive(Debug)]
@@ -126,51 +127,51 @@ impl<D: Disk> Clone for Driver<D> {
 }
 
 impl Driver {
-    /// Creates a driver for `log`, which must have been created with the same `first_segment`.
-    pub fn new(log: Rc<RefCell<ShardLog>>, options: DriverOptions) -> Self {
-        Self::over(FileSystem, log, options)
+    /// Creates a driver for `wal`, which must have been created with the same `first_segment`.
+    pub fn new(wal: Rc<RefCell<ShardLog>>, options: DriverOptions) -> Self {
+        Self::over(FileSystem, wal, options)
     }
 }
 
 impl<D: Disk> Driver<D> {
     /// Like [`Driver::new`], but writes to `disk`.
-    pub fn over(disk: D, log: Rc<RefCell<ShardLog>>, options: DriverOptions) -> Self {
-        let pace = Pace::new(options.sync, disk.now());
-        Self(Rc::new(Shared {
+    pub fn over(disk: D, wal: Rc<RefCell<ShardLog>>, options: DriverOptions) -> Self {
+        let pace = DiskSchedule::new(options.sync, disk.now());
+        Self(Rc::new(DriverState {
             disk,
-            log,
+            wal,
             options,
             endpoints: RefCell::default(),
-            current: RefCell::new(None),
-            closing: RefCell::new(VecDeque::new()),
-            stop: Cell::new(false),
+            open_segment: RefCell::new(None),
+            finished_segments: RefCell::new(VecDeque::new()),
+            is_stopping: Cell::new(false),
             is_restoring: Cell::new(false),
-            writing: Gate::default(),
-            syncing: Gate::default(),
-            write_wait: Waiting::default(),
-            sync_wait: Waiting::default(),
-            // Start at 1: `run` begins by recovering the log, which counts as a running operation.
-            active: Cell::new(1),
-            pace: RefCell::new(pace),
-            resting: RefCell::default(),
+            write_gate: Gate::default(),
+            sync_gate: Gate::default(),
+            write_wait: StallTimer::default(),
+            sync_wait: StallTimer::default(),
+            // Start at 1: `run` begins by recovering the WAL, which counts as a running operation.
+            operations_running: Cell::new(1),
+            schedule: RefCell::new(pace),
+            idle_cursors: RefCell::default(),
             housekeeping_due: Cell::new(false),
             cap_alarms: RefCell::new(CapAlarms::default()),
             cursor_file: RefCell::new(None),
             synced_low_water: Cell::new(None),
             retry: Cell::new(None),
-            thin: ThinningTask::default(),
-            watch: Watch::default(),
+            thinning: ThinningTask::default(),
+            file_watch: FileWatch::default(),
         }))
     }
 
-    /// From now on, notices within seconds if the log's files are gone.
-    pub(crate) fn watch(&self, folder: Arc<dyn Folder>) {
-        self.0.watch.folder.replace(Some(folder));
-        self.0.log.borrow_mut().set_watched();
+    /// From now on, notices within seconds if the WAL's files are gone.
+    pub(crate) fn watch(&self, folder: Arc<dyn StorageFolder>) {
+        self.0.file_watch.folder.replace(Some(folder));
+        self.0.wal.borrow_mut().set_watched();
     }
 
-    /// While this is set, acknowledged records stay, because the targets' last scrapes are being
-    /// read from them.
+    /// While this is set, acknowledged records are not deleted, because the targets' last scrapes
+    /// are being read from them.
     pub(super) fn set_restoring(&self, is_restoring: bool) {
         self.0.is_restoring.set(is_restoring);
     }
@@ -185,8 +186,8 @@ impl<D: Disk> Driver<D> {
         self.0.poll(now, Duration::ZERO)
     }
 
-    /// Like `poll`, for a thread that will append nothing during `idle`. Work that would soon
-    /// wake it is done now.
+    /// Like `poll`, for a thread that will append nothing during `idle`. Work that would otherwise
+    /// wake the thread soon is done now.
     pub(crate) fn poll_before(&self, now: Instant, idle: Duration) -> Option<Instant> {
         self.0.poll(now, idle)
     }
@@ -194,29 +195,29 @@ impl<D: Disk> Driver<D> {
     /// Starts the next write without waiting for more records.
     #[doc(hidden)]
     pub fn write_now(&self) {
-        self.0.writing.open();
+        self.0.write_gate.open();
     }
 
     /// Whether disk work is due or running. If so, the shard must yield to its executor so that the
     /// work can proceed.
     pub fn is_busy(&self) -> bool {
-        let gates = [&self.0.writing, &self.0.syncing, &self.0.thin.gate];
-        self.0.active.get() > 0 || gates.iter().any(|gate| gate.is_open())
+        let gates = [&self.0.write_gate, &self.0.sync_gate, &self.0.thinning.gate];
+        self.0.operations_running.get() > 0 || gates.iter().any(|gate| gate.is_open())
     }
 
-    /// Sets the endpoints, whose settings tell which of the deleted samples are lost.
+    /// Sets the endpoints, whose settings determine how many of the deleted samples count as lost.
     #[doc(hidden)]
-    pub fn set_endpoints(&self, endpoints: Vec<Arc<Endpoint>>) {
+    pub fn set_endpoints(&self, endpoints: Vec<Arc<EndpointConfig>>) {
         self.0.endpoints.replace(endpoints);
     }
 
     /// Tells `run` to close the segment, write and sync everything, save the cursors and return.
     /// Call it once appending and sending have stopped.
     pub fn stop(&self) {
-        self.0.stop.set(true);
-        self.0.writing.open();
-        self.0.syncing.open();
-        self.0.thin.gate.open();
+        self.0.is_stopping.set(true);
+        self.0.write_gate.open();
+        self.0.sync_gate.open();
+        self.0.thinning.gate.open();
     }
 
     /// Recovers the segments of previous runs while writing new ones, until `stop` is called. Not
@@ -225,15 +226,16 @@ impl<D: Disk> Driver<D> {
         let shared = &self.0;
         let recover = async {
             shared.recover().await;
-            shared.active.update(|active| active - 1);
+            shared.operations_running.update(|active| active - 1);
         };
-        let (write, sync) = (shared.write_loop(), shared.sync_loop());
+        let write = shared.write_loop();
+        let sync = shared.sync_loop();
         join4(recover, write, sync, shared.thin_loop()).await;
         shared.finish().await;
     }
 }
 
-impl<D: Disk> Shared<D> {
+impl<D: Disk> DriverState<D> {
     fn dir(&self) -> &Path {
         &self.options.dir
     }
@@ -245,49 +247,50 @@ impl<D: Disk> Shared<D> {
     fn poll(&self, now: Instant, idle: Duration) -> Option<Instant> {
         let unsynced = self.is_unsynced();
         let view = {
-            let log = self.log.borrow();
-            LogState {
-                pending_bytes: log.pending_bytes(),
-                suspended: log.suspended(),
-                adopted: log.adopted(),
-                cursors_moved: self.cursor_save(&log).is_some(),
+            let wal = self.wal.borrow();
+            WalState {
+                pending_bytes: wal.pending_bytes(),
+                suspended: wal.suspended(),
+                adopted: wal.adopted(),
+                cursors_moved: self.cursor_save(&wal).is_some(),
                 unsynced,
-                has_finished_segment: !self.closing.borrow().is_empty(),
-                written_end: log.written_end(),
-                needed_from: log.needed_from(),
+                has_finished_segment: !self.finished_segments.borrow().is_empty(),
+                written_end: wal.written_end(),
+                needed_from: wal.needed_from(),
                 idle,
             }
         };
-        let due = self.pace.borrow_mut().due(now, view);
+        let due = self.schedule.borrow_mut().due(now, view);
         if due.housekeep {
             self.housekeeping_due.set(true);
         }
         if due.write || due.housekeep {
-            self.writing.open();
+            self.write_gate.open();
         }
         if due.sync {
-            self.syncing.open();
+            self.sync_gate.open();
         }
-        [due.next, self.thin.poll(now), self.check_stall(now)]
+        [due.next, self.thinning.poll(now), self.check_stall(now)]
             .into_iter()
             .flatten()
             .min()
     }
 
     fn is_unsynced(&self) -> bool {
-        let end = self.current.borrow().as_ref().map(OpenFile::end);
-        !self.closing.borrow().is_empty() || end > Some(self.log.borrow().synced_end())
+        let end = self.open_segment.borrow().as_ref().map(OpenFile::end);
+        !self.finished_segments.borrow().is_empty() || end > Some(self.wal.borrow().synced_end())
     }
 
     async fn write_loop(&self) {
-        while !self.stop.get() {
-            self.writing.passed().await;
+        while !self.is_stopping.get() {
+            self.write_gate.wait().await;
             self.write_wait.begin(self.disk.now());
-            self.active.update(|active| active + 1);
-            let before = self.log.borrow().written_end();
+            self.operations_running.update(|active| active + 1);
+            let before = self.wal.borrow().written_end();
             self.write().await;
-            // A new segment is opened for the watch at once: until then it cannot be copied back.
-            let end = self.log.borrow().written_end();
+            // Let `watch_files` open a new segment at once. If it were deleted before that, it
+            // could not be restored.
+            let end = self.wal.borrow().written_end();
             let is_new = end.segment != before.segment || (before.offset == 0 && end.offset > 0);
             let is_due = self.housekeeping_due.take();
             if is_new || (is_due && self.needs_watching()) {
@@ -297,7 +300,7 @@ impl<D: Disk> Shared<D> {
                 self.housekeep().await;
             }
             self.write_wait.end();
-            self.active.update(|active| active - 1);
+            self.operations_running.update(|active| active - 1);
         }
         self.write_last().await;
     }
@@ -305,10 +308,10 @@ impl<D: Disk> Shared<D> {
     /// Writes the remaining records at shutdown, without waiting for a running sync, which may be
     /// slow.
     async fn write_last(&self) {
-        if self.log.borrow().suspended() && !self.resume(true).await {
+        if self.wal.borrow().suspended() && !self.resume(true).await {
             return;
         }
-        self.log.borrow_mut().close();
+        self.wal.borrow_mut().close();
         self.write().await;
     }
 
@@ -316,13 +319,13 @@ impl<D: Disk> Shared<D> {
         if !matches!(self.options.sync, SyncPolicy::Every(_)) {
             return;
         }
-        while !self.stop.get() {
-            self.syncing.passed().await;
-            self.active.update(|active| active + 1);
+        while !self.is_stopping.get() {
+            self.sync_gate.wait().await;
+            self.operations_running.update(|active| active + 1);
             self.sync_wait.begin(self.disk.now());
             self.sync_all().await;
             self.sync_wait.end();
-            self.active.update(|active| active - 1);
+            self.operations_running.update(|active| active - 1);
         }
     }
 
@@ -332,14 +335,14 @@ impl<D: Disk> Shared<D> {
             if self.options.sync != SyncPolicy::Never {
                 self.sync_all().await;
             }
-            if !self.log.borrow().suspended() {
+            if !self.wal.borrow().suspended() {
                 break;
             }
             self.write_last().await;
         }
-        let samples = self.log.borrow().samples_only_in_memory();
-        if self.log.borrow().suspended() && samples > 0 {
-            if let Some(folder) = &*self.watch.folder.borrow() {
+        let samples = self.wal.borrow().samples_only_in_memory();
+        if self.wal.borrow().suspended() && samples > 0 {
+            if let Some(folder) = &*self.file_watch.folder.borrow() {
                 folder.count_unwritten(samples);
             }
             error!(
@@ -350,18 +353,20 @@ impl<D: Disk> Shared<D> {
             );
         }
         self.close_files().await;
-        (self.resting.borrow_mut()).mark(self.log.borrow_mut().cursors_mut(), true);
+        self.idle_cursors
+            .borrow_mut()
+            .update_markers(self.wal.borrow_mut().cursors_mut(), true);
         self.save_cursors().await;
         self.close_cursor_file().await;
     }
 
-    /// Writes the log's pending bytes to their files.
+    /// Writes the WAL's pending bytes to their files.
     async fn write(&self) {
-        if self.log.borrow().suspended() && !self.resume(false).await {
+        if self.wal.borrow().suspended() && !self.resume(false).await {
             return;
         }
         let now_ms = (self.options.now_ms)();
-        let writes = self.log.borrow_mut().take_writes(now_ms);
+        let writes = self.wal.borrow_mut().take_writes(now_ms);
         if writes.is_empty() {
             return;
         }
@@ -372,7 +377,7 @@ impl<D: Disk> Shared<D> {
             }
             // During the await, a failed sync or a disk that is too slow may have caused the
             // segment to be abandoned.
-            if self.log.borrow().suspended() {
+            if self.wal.borrow().suspended() {
                 self.close_current();
                 return;
             }
@@ -391,11 +396,11 @@ impl<D: Disk> Shared<D> {
                 if self.options.sync != SyncPolicy::Never {
                     self.disk.sync_dir(self.dir()).await?;
                 }
-                if self.log.borrow().suspended() {
+                if self.wal.borrow().suspended() {
                     // The segment was abandoned during the await and must not count as synced.
                     return Ok(());
                 }
-                self.current.replace(Some(OpenFile {
+                self.open_segment.replace(Some(OpenFile {
                     segment,
                     file: Rc::new(file),
                     written: 0,
@@ -406,29 +411,29 @@ impl<D: Disk> Shared<D> {
                 offset,
                 bytes,
             } => {
-                let open = self.current.borrow().clone();
+                let open = self.open_segment.borrow().clone();
                 let Some(open) = open.filter(|open| open.segment == segment) else {
-                    // The task that syncs the log has abandoned this segment after a failure.
+                    // The task that syncs the WAL has abandoned this segment after a failure.
                     return Ok(());
                 };
                 let end = offset + bytes.len() as u32;
                 self.disk
                     .write_all(&open.file, u64::from(offset), bytes)
                     .await?;
-                if self.log.borrow().suspended() {
+                if self.wal.borrow().suspended() {
                     return Ok(());
                 }
-                if let Some(current) = &mut *self.current.borrow_mut() {
+                if let Some(current) = &mut *self.open_segment.borrow_mut() {
                     current.written = end;
                 }
                 let end = Position::new(segment, end);
-                self.log.borrow_mut().written(end);
+                self.wal.borrow_mut().written(end);
                 self.retry.set(None);
             }
             Write::Close { segment } => {
-                let open = self.current.borrow_mut().take();
+                let open = self.open_segment.borrow_mut().take();
                 if let Some(open) = open.filter(|open| open.segment == segment) {
-                    self.closing.borrow_mut().push_back(open);
+                    self.finished_segments.borrow_mut().push_back(open);
                 }
             }
         }
@@ -438,7 +443,7 @@ impl<D: Disk> Shared<D> {
     /// Syncs all written bytes and closes finished segments.
     async fn sync_all(&self) {
         loop {
-            let closing = self.closing.borrow().front().cloned();
+            let closing = self.finished_segments.borrow().front().cloned();
             let Some(open) = closing else {
                 break;
             };
@@ -446,13 +451,13 @@ impl<D: Disk> Shared<D> {
                 return;
             }
             let synced = self
-                .closing
+                .finished_segments
                 .borrow_mut()
                 .pop_front_if(|front| front.segment == open.segment);
             drop(synced);
             self.close(open).await;
         }
-        let current = self.current.borrow().clone();
+        let current = self.open_segment.borrow().clone();
         if let Some(open) = current {
             self.sync_one(&open).await;
         }
@@ -460,7 +465,7 @@ impl<D: Disk> Shared<D> {
 
     async fn sync_one(&self, open: &OpenFile<D::File>) -> bool {
         let end = open.end();
-        if self.log.borrow().synced_end() >= end {
+        if self.wal.borrow().synced_end() >= end {
             return true;
         }
         let started = self.disk.now();
@@ -468,15 +473,19 @@ impl<D: Disk> Shared<D> {
             self.suspend("sync", failed);
             return false;
         }
-        let mut log = self.log.borrow_mut();
-        log.synced(end);
-        log.count_sync(self.disk.now().duration_since(started).as_micros() as u64);
+        let mut wal = self.wal.borrow_mut();
+        wal.synced(end);
+        wal.count_sync(self.disk.now().duration_since(started).as_micros() as u64);
         true
     }
 
     async fn close_files(&self) {
-        let mut left = std::mem::take(&mut *self.closing.borrow_mut());
-        left.extend(self.current.borrow_mut().take_if(|_| self.stop.get()));
+        let mut left = std::mem::take(&mut *self.finished_segments.borrow_mut());
+        left.extend(
+            self.open_segment
+                .borrow_mut()
+                .take_if(|_| self.is_stopping.get()),
+        );
         for open in left {
             self.close(open).await;
         }

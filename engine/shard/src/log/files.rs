@@ -1,4 +1,4 @@
-//! Performs the log's file operations, through io_uring or on helper threads.
+//! Performs the WAL's file operations, through io_uring or on helper threads.
 
 use super::disk::{Disk, Failed};
 use crate::executor;
@@ -13,7 +13,7 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-/// Permissions of the log's files: the owner may read and write, and the group may read.
+/// Permissions of the WAL's files: the owner may read and write, and the group may read.
 const MODE: u32 = 0o640;
 
 /// The real file system, accessed through the shard's executor.

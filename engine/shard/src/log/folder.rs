@@ -1,4 +1,4 @@
-//! Connects a shard's log with the watch over the whole storage folder, and copies deleted files
+//! Connects a shard's WAL with the watch over the whole storage folder, and copies deleted files
 //! back from open handles.
 
 use std::fmt::Debug;
@@ -8,7 +8,7 @@ use std::os::unix::fs::{MetadataExt, OpenOptionsExt};
 use std::path::Path;
 
 /// The storage folder, as all shards share it.
-pub trait Folder: Debug + Send + Sync {
+pub trait StorageFolder: Debug + Send + Sync {
     /// Makes sure that the folder exists and that this process has its lock. Blocking.
     ///
     /// # Errors
@@ -17,9 +17,10 @@ pub trait Folder: Debug + Send + Sync {
     /// A number that changes within a second of a change of the folder or of a shard's directory,
     /// and now and then without one.
     fn changes(&self) -> u64;
-    /// How many of its `segments` the log in `dir` may keep open in order to copy them back.
+    /// How many of its `segments` the WAL in `dir` may keep open, so that it can restore them if
+    /// they are deleted.
     fn open_files_max(&self, dir: &Path, segments: usize) -> usize;
-    /// Counts that files of a shard's log were gone.
+    /// Counts one occasion on which files of a shard's WAL were found missing.
     fn count_fault(&self);
     /// Counts unsent samples that were deleted with their files.
     fn count_deleted(&self, samples: u64);
@@ -28,7 +29,7 @@ pub trait Folder: Debug + Send + Sync {
 }
 
 /// Whether `path` names the open file or directory.
-pub fn is_at(file: &File, path: &Path) -> bool {
+pub fn is_same_file(file: &File, path: &Path) -> bool {
     let identity = |of: io::Result<Metadata>| of.ok().map(|of| (of.dev(), of.ino()));
     let own = identity(file.metadata());
     own.is_some() && own == identity(fs::metadata(path))
@@ -36,7 +37,8 @@ pub fn is_at(file: &File, path: &Path) -> bool {
 
 /// Renames a file or directory to `PATH.replaced`, or to `PATH.N.replaced` if that exists.
 pub(super) fn set_aside(path: &Path) -> io::Result<()> {
-    let (mut aside, mut number) = (path.with_added_extension("replaced"), 1);
+    let mut aside = path.with_added_extension("replaced");
+    let mut number = 1;
     while aside.exists() {
         number += 1;
         aside = path.with_added_extension(format!("{number}.replaced"));
@@ -49,7 +51,7 @@ pub(super) fn set_aside(path: &Path) -> io::Result<()> {
 ///
 /// # Errors
 /// The copy cannot be written.
-pub fn copy_back(mut file: &File, path: &Path) -> io::Result<File> {
+pub fn restore_from_handle(mut file: &File, path: &Path) -> io::Result<File> {
     let partial = path.with_added_extension("partial");
     let mut write = || {
         let mut options = OpenOptions::new();

@@ -25,7 +25,7 @@ impl Gate {
     }
 
     /// Waits until the gate is open, then closes it again.
-    pub(super) async fn passed(&self) {
+    pub(super) async fn wait(&self) {
         poll_fn(|context| {
             if self.open.take() {
                 return Poll::Ready(());

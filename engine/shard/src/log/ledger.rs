@@ -1,62 +1,71 @@
-//! Counts the samples that are logged for one endpoint, and balances its queue's books with that.
+//! Counts the samples that are appended to the WAL for one endpoint, and reconciles that total with
+//! the queue's counts of what became of them (its *books*).
 //!
-//! The pending samples are counted by the queue if it has read everything. Otherwise they are at
-//! most those that the log has after the cursor. What is then in no account is lost if the log has
-//! suffered harm, and otherwise stays as the books' difference.
+//! If the queue has read the whole WAL, it knows how many samples are pending. Otherwise the
+//! samples after its cursor are an upper bound. Samples that are neither finished nor pending count
+//! as lost if the WAL has had records deleted or damaged. Otherwise they are reported as an
+//! unexplained difference.
+//!
+//! Of a backlog from before a start, only what was written under the endpoint's present name is
+//! accounted for, from the position of its fastest tenant or series on.
 
 use ringscrape_model::routing::Spread;
 use ringscrape_remote_write::encode::positions;
-use ringscrape_remote_write::internal::{Books, left};
+use ringscrape_remote_write::internal::{SampleAccounts, left};
 use ringscrape_wal::definition::Route;
 use ringscrape_wal::error::DamageKind;
 use ringscrape_wal::log::ShardLog;
 use ringscrape_wal::scrape::Position;
 
-/// How often the books are balanced if the queue has read everything, and how often if not.
-const READ_PAUSE_MS: u64 = 1_000;
-const BEHIND_PAUSE_MS: u64 = 3_000;
+/// How often the counts are reconciled if the queue has read the whole WAL, and how often if it has
+/// not.
+const CAUGHT_UP_INTERVAL_MS: u64 = 1_000;
+const LAGGING_INTERVAL_MS: u64 = 3_000;
 
-/// Where a queue stands.
+/// The state of an endpoint's queue, which the ledger is reconciled with.
 #[derive(Debug, Clone, Copy)]
-pub(crate) struct Standing {
-    /// The accounts of what it has read.
-    pub(crate) books: Books,
-    /// Its cursor, unless it is sending an older log.
+pub(crate) struct QueueProgress {
+    /// What has become of the samples that the queue has read.
+    pub(crate) books: SampleAccounts,
+    /// The queue's cursor in the live WAL, or `None` while it is sending an older WAL.
     pub(crate) low_water: Option<Position>,
     pub(crate) has_read_all: bool,
-    /// The files that its readers have not found.
+    /// The number of segment files that the queue's readers have not found.
     pub(crate) segments_missing: u64,
 }
 
-/// The log's side of one queue's books.
+/// Counts one endpoint's samples at the WAL, independently of its queue.
 #[derive(Debug, Clone, Default)]
-pub(crate) struct Ledger {
-    /// The backlog that the queue began with.
-    opening: u64,
-    /// The part of it that recovery has counted. The rest is estimated from the size of the logs.
-    opening_min: u64,
-    /// Where that backlog ends, until it is sent.
+pub(crate) struct SampleLedger {
+    /// The number of samples that were unsent when the queue started.
+    initial_backlog: u64,
+    /// The part of `initial_backlog` that recovery has counted exactly. The rest is estimated from
+    /// the size of the WALs.
+    initial_backlog_min: u64,
+    /// The position at which the initial backlog ends; `None` once it is sent.
     estimated_until: Option<Position>,
     appended: u64,
     counted_until: Position,
-    /// A position that the cursor is to pass, and `appended` there.
+    /// A past end of the WAL, and the value of `appended` at that time. Once the cursor has passed
+    /// it, only the samples appended since can be pending.
     checkpoint: (Position, u64),
-    /// The samples that aggregation or downsampling has kept from the queue.
-    pub(crate) shaped: u64,
-    /// A number that rises whenever unsent records are deleted or damaged.
-    harms: u64,
-    /// Where the log ended at the latest harm, until the cursor is there.
-    harmed_until: Option<Position>,
+    /// The samples that aggregation or downsampling has filtered out before the queue read them.
+    pub(crate) filtered: u64,
+    /// A counter that rises whenever unsent records are deleted or damaged.
+    loss_events: u64,
+    /// The end of the WAL when records were last deleted or damaged; `None` once the cursor has
+    /// reached it.
+    loss_until: Option<Position>,
     lost: u64,
-    difference: u64,
-    balanced_ms: u64,
+    unexplained: u64,
+    reconciled_ms: u64,
 }
 
-impl Ledger {
-    /// Begins at the log's `end`, before which about `backlog` samples are unsent.
+impl SampleLedger {
+    /// Begins at the WAL's `end`, before which about `backlog` samples are unsent.
     pub(crate) fn new(backlog: u64, end: Position) -> Self {
         Self {
-            opening: backlog,
+            initial_backlog: backlog,
             estimated_until: Some(end),
             counted_until: end,
             checkpoint: (end, 0),
@@ -64,118 +73,137 @@ impl Ledger {
         }
     }
 
-    /// Notes that one of the logs had at least this backlog when it was opened.
+    /// Notes that one of the WALs had at least this backlog when it was opened.
     pub(crate) fn add_recovered(&mut self, samples: u64) {
-        self.opening_min += samples;
-        self.opening = self.opening.max(self.opening_min);
+        self.initial_backlog_min += samples;
+        self.initial_backlog = self.initial_backlog.max(self.initial_backlog_min);
     }
 
-    /// Notes that some of the records so far are gone, for a cause that has its own counter.
-    pub(crate) fn note_harm(&mut self) {
-        self.harmed_until = Some(self.counted_until);
+    /// Records that some of the records appended so far were deleted or damaged, for a cause that
+    /// has its own counter.
+    pub(crate) fn record_loss_event(&mut self) {
+        self.loss_until = Some(self.counted_until);
     }
 
-    /// Notes that the queue books these deleted samples. It skips them before they are counted, so
-    /// a balance in between has booked them here.
-    pub(crate) fn note_booked(&mut self, samples: u64) {
+    /// Records that the queue now counts these deleted samples as lost. It skipped them before
+    /// their number was known, so `reconcile` may have counted them here in the meantime.
+    pub(crate) fn record_counted_by_queue(&mut self, samples: u64) {
         self.lost = self.lost.saturating_sub(samples);
     }
 
-    /// Counts the new records whose route `is_own`. They must still be in memory.
-    pub(crate) fn count(&mut self, log: &ShardLog, is_own: impl Fn(&Route) -> bool) {
-        if self.counted_until != log.end() {
-            let new = log.tail_from(self.counted_until);
+    /// Counts the new records whose route `is_own` accepts. They must still be in memory.
+    pub(crate) fn count_appended(&mut self, wal: &ShardLog, is_own: impl Fn(&Route) -> bool) {
+        if self.counted_until != wal.end() {
+            let new = wal.tail_from(self.counted_until);
             let own = new.filter(|entry| is_own(&entry.scrape.route));
             self.appended += own
                 .map(|entry| u64::from(positions(&entry.scrape)))
                 .sum::<u64>();
-            self.counted_until = log.end();
+            self.counted_until = wal.end();
         }
     }
 
     pub(crate) fn is_due(&self, has_read_all: bool, now_ms: u64) -> bool {
         match has_read_all {
-            true => now_ms >= self.balanced_ms + READ_PAUSE_MS,
-            false => now_ms >= self.balanced_ms + BEHIND_PAUSE_MS,
+            true => now_ms >= self.reconciled_ms + CAUGHT_UP_INTERVAL_MS,
+            false => now_ms >= self.reconciled_ms + LAGGING_INTERVAL_MS,
         }
     }
 
-    /// Counts the pending samples, and books those that have gone unread.
-    pub(crate) fn balance(&mut self, log: &ShardLog, queue: Standing, now_ms: u64) {
-        self.balanced_ms = now_ms;
-        let Some(low_water) = queue.low_water.map(|at| log.place_of(at)) else {
+    /// Works out how many samples are pending, and counts those that vanished before the queue read
+    /// them.
+    pub(crate) fn reconcile(&mut self, wal: &ShardLog, queue: QueueProgress, now_ms: u64) {
+        self.reconciled_ms = now_ms;
+        let Some(low_water) = queue.low_water.map(|at| wal.place_of(at)) else {
             return;
         };
-        let harms = harms(log) + queue.segments_missing;
-        if std::mem::replace(&mut self.harms, harms) != harms {
-            self.note_harm();
+        let harms = loss_events(wal) + queue.segments_missing;
+        if std::mem::replace(&mut self.loss_events, harms) != harms {
+            self.record_loss_event();
         }
-        let (settled, pending) = (queue.books.settled(), queue.books.pending);
+        let settled = queue.books.settled();
+        let pending = queue.books.pending;
         let pending_max = match queue.has_read_all {
             true => pending,
-            false => self.samples_from(log, low_water) + pending,
+            false => self.samples_from(wal, low_water) + pending,
         };
         if self.estimated_until.is_some() {
-            // Records that seemed lost may still be sent from memory. That is no larger backlog.
+            // Records that were counted as lost may still be sent from memory. That must not raise
+            // the estimate of the initial backlog.
             let [least, most] = [pending, pending_max + self.lost]
-                .map(|rest| (settled + self.shaped + rest).saturating_sub(self.appended));
-            self.opening = self.opening.clamp(least, most).max(self.opening_min);
+                .map(|rest| (settled + self.filtered + rest).saturating_sub(self.appended));
+            self.initial_backlog = self
+                .initial_backlog
+                .clamp(least, most)
+                .max(self.initial_backlog_min);
         }
-        // A cap counts whole records as lost, also what shaping has taken from them before.
-        let unsettled = self.logged().saturating_sub(settled);
-        self.shaped = self.shaped.min(unsettled);
-        let unsettled = unsettled - self.shaped;
+        // A size or age limit counts whole records as lost, including samples that were already
+        // counted as filtered out.
+        let unsettled = self.total_samples().saturating_sub(settled);
+        self.filtered = self.filtered.min(unsettled);
+        let unsettled = unsettled - self.filtered;
         let mut gone = unsettled.saturating_sub(pending_max);
         if !queue.has_read_all {
-            gone = (self.lost + self.difference).clamp(gone, unsettled);
+            gone = (self.lost + self.unexplained).clamp(gone, unsettled);
         }
-        self.lost = match self.harmed_until {
-            Some(_) => gone.saturating_sub(self.difference),
+        self.lost = match self.loss_until {
+            Some(_) => gone.saturating_sub(self.unexplained),
             None => self.lost.min(unsettled),
         };
-        self.difference = gone.saturating_sub(self.lost);
-        let is_sent = |end: &mut Position| queue.has_read_all && low_water >= log.place_of(*end);
+        self.unexplained = gone.saturating_sub(self.lost);
+        let is_sent = |end: &mut Position| queue.has_read_all && low_water >= wal.place_of(*end);
         self.estimated_until.take_if(is_sent);
-        self.harmed_until.take_if(is_sent);
+        self.loss_until.take_if(is_sent);
     }
 
-    /// The most samples that the log can have for the endpoint from `low_water` on.
-    fn samples_from(&mut self, log: &ShardLog, low_water: Position) -> u64 {
-        let whole_segments = left(log.segments().iter(), Position::new(low_water.segment, 0));
-        let samples = whole_segments.samples + log.unwritten_samples_from(low_water);
+    /// The most samples that the WAL can have for the endpoint from `low_water` on.
+    fn samples_from(&mut self, wal: &ShardLog, low_water: Position) -> u64 {
+        let whole_segments = left(wal.segments().iter(), Position::new(low_water.segment, 0));
+        let samples = whole_segments.samples + wal.unwritten_samples_from(low_water);
         let (position, appended) = self.checkpoint;
-        if low_water < log.place_of(position) {
+        if low_water < wal.place_of(position) {
             return samples;
         }
         self.checkpoint = (self.counted_until, self.appended);
         samples.min(self.appended - appended)
     }
 
-    fn logged(&self) -> u64 {
-        self.opening + self.appended
+    fn total_samples(&self) -> u64 {
+        self.initial_backlog + self.appended
     }
 
-    /// Completes the books of the queue. `pending` is the latest count, plus what has been logged
-    /// since, less what has been settled.
-    pub(crate) fn books(&self, mut books: Books, spread: Option<&Spread>) -> Books {
-        let gone = (self.lost).min(self.logged().saturating_sub(books.settled() + self.shaped));
-        // Only reading tells whose series a record has, so each URL books an even share.
-        let share =
-            |it: &Spread| (gone * u64::from(it.copies)).div_ceil(it.members.len().max(1) as u64);
+    /// Completes the queue's counts with the ledger's. `pending` becomes the total, minus the
+    /// samples that are finished or unexplained.
+    pub(crate) fn books(
+        &self,
+        mut books: SampleAccounts,
+        spread: Option<&Spread>,
+    ) -> SampleAccounts {
+        let gone = self.lost.min(
+            self.total_samples()
+                .saturating_sub(books.settled() + self.filtered),
+        );
+        // With several `urls`, only reading a record shows which URL its series belong to, so each
+        // URL counts an equal share as lost.
+        let share = |spread: &Spread| {
+            (gone * u64::from(spread.copies)).div_ceil(spread.members.len().max(1) as u64)
+        };
         let lost = spread.map_or(gone, share).min(gone);
-        books.filtered += self.shaped + gone - lost;
+        books.filtered += self.filtered + gone - lost;
         books.lost += lost;
-        books.logged = self.logged();
+        books.logged = self.total_samples();
         if self.estimated_until.is_some() {
             books.logged = books.logged.max(books.settled() + books.pending);
         }
-        books.pending = (books.logged).saturating_sub(books.settled() + self.difference);
+        books.pending = books
+            .logged
+            .saturating_sub(books.settled() + self.unexplained);
         books
     }
 }
 
-fn harms(log: &ShardLog) -> u64 {
-    let stats = log.stats();
+fn loss_events(wal: &ShardLog) -> u64 {
+    let stats = wal.stats();
     let segments = stats.segments_dropped_bytes + stats.segments_dropped_age;
     let samples = stats.samples_dropped_bytes + stats.samples_dropped_age;
     let damaged = stats.damaged_places - stats.damage[DamageKind::TornTail as usize];
@@ -192,28 +220,33 @@ mod tests {
     }
 
     /// Returns `logged`, `pending`, `lost` and the difference, once a queue has read everything.
-    fn balance(ledger: &mut Ledger, appended: u64, acknowledged: u64, pending: u64) -> [u64; 4] {
-        let books = Books {
+    fn balance(
+        ledger: &mut SampleLedger,
+        appended: u64,
+        acknowledged: u64,
+        pending: u64,
+    ) -> [u64; 4] {
+        let books = SampleAccounts {
             acknowledged,
             pending,
-            ..Books::default()
+            ..SampleAccounts::default()
         };
-        let queue = Standing {
+        let queue = QueueProgress {
             books,
             low_water: Some(log().end()),
             has_read_all: true,
             segments_missing: 0,
         };
         ledger.appended += appended;
-        ledger.balance(&log(), queue, 0);
+        ledger.reconcile(&log(), queue, 0);
         let books = ledger.books(books, None);
-        [books.logged, books.pending, books.lost, books.difference()]
+        [books.logged, books.pending, books.lost, books.unaccounted()]
     }
 
     #[test]
     fn a_wrong_estimate_is_no_loss_but_one_sample_that_vanishes_later_shows() {
         for estimate in [0, 70, 130] {
-            let ledger = &mut Ledger::new(estimate, log().end());
+            let ledger = &mut SampleLedger::new(estimate, log().end());
             assert_eq!(balance(ledger, 10, 105, 5), [110, 5, 0, 0]);
             assert_eq!(balance(ledger, 50, 140, 19), [160, 19, 0, 1]);
         }
@@ -221,16 +254,16 @@ mod tests {
 
     #[test]
     fn neither_a_restart_nor_shaping_hides_a_sample_that_vanishes() {
-        let ledger = &mut Ledger::new(130, log().end());
+        let ledger = &mut SampleLedger::new(130, log().end());
         ledger.add_recovered(100);
-        ledger.shaped += 30;
+        ledger.filtered += 30;
         assert_eq!(balance(ledger, 0, 69, 0), [100, 0, 0, 1]);
     }
 
     #[test]
     fn a_url_loses_only_its_share_of_what_is_deleted() {
-        let ledger = &mut Ledger::new(0, log().end());
-        ledger.note_harm();
+        let ledger = &mut SampleLedger::new(0, log().end());
+        ledger.record_loss_event();
         balance(ledger, 90, 0, 0);
         let spread = Spread {
             members: vec![String::new(); 3],
@@ -238,29 +271,30 @@ mod tests {
             is_without: false,
             copies: 2,
         };
-        let books = ledger.books(Books::default(), Some(&spread));
+        let books = ledger.books(SampleAccounts::default(), Some(&spread));
         assert_eq!([books.lost, books.filtered, books.pending], [60, 30, 0]);
     }
 
     #[test]
     fn what_a_cap_counts_after_a_balance_is_lost_only_once() {
-        let ledger = &mut Ledger::new(0, log().end());
-        (ledger.appended, ledger.estimated_until) = (100, None);
-        ledger.note_harm();
+        let ledger = &mut SampleLedger::new(0, log().end());
+        ledger.appended = 100;
+        ledger.estimated_until = None;
+        ledger.record_loss_event();
         for lost in [0, 30] {
-            let books = Books {
+            let books = SampleAccounts {
                 lost,
                 pending: 70,
-                ..Books::default()
+                ..SampleAccounts::default()
             };
-            let queue = Standing {
+            let queue = QueueProgress {
                 books,
                 low_water: Some(log().end()),
                 has_read_all: false,
                 segments_missing: 0,
             };
-            ledger.note_booked(lost);
-            ledger.balance(&log(), queue, 0);
+            ledger.record_counted_by_queue(lost);
+            ledger.reconcile(&log(), queue, 0);
             let books = ledger.books(books, None);
             assert_eq!([books.lost, books.pending], [30, 70]);
         }
@@ -268,9 +302,9 @@ mod tests {
 
     #[test]
     fn harm_explains_only_what_has_gone_with_it() {
-        let ledger = &mut Ledger::new(0, log().end());
+        let ledger = &mut SampleLedger::new(0, log().end());
         assert_eq!(balance(ledger, 10, 9, 0), [10, 0, 0, 1]);
-        ledger.note_harm();
+        ledger.record_loss_event();
         assert_eq!(balance(ledger, 10, 12, 0), [20, 0, 7, 1]);
         assert_eq!(balance(ledger, 10, 20, 0), [30, 0, 7, 3]);
     }

@@ -1,4 +1,4 @@
-//! Opens this run's log, and runs the tasks that write it and read what previous runs left in it.
+//! Opens this run's WAL, and runs the tasks that write it and read what previous runs left in it.
 
 use super::driver::{Driver, DriverOptions};
 use super::{SyncPolicy, prepare, restore};
@@ -15,28 +15,28 @@ use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// How often the shard checks whether the log's recovery has finished.
+/// How often the shard checks whether the WAL's recovery has finished.
 pub(crate) const RECOVERY_POLL_MS: u64 = 10;
 /// Series of previous runs that are older than this need no staleness marker, because receivers
 /// have expired them.
 pub(crate) const RESTORE_AGE_MS_MAX: i64 = 10 * 60_000;
-/// How long the cursor (read position in the log) of a removed endpoint is kept.
+/// How long the cursor (read position in the WAL) of a removed endpoint is kept.
 pub(crate) const CURSOR_KEEP_MS: i64 = 24 * 3_600_000;
 
-/// The tasks that work on a shard's log.
-pub(crate) struct LogTasks {
+/// The tasks that work on a shard's WAL.
+pub(crate) struct WalTasks {
     driver: Driver,
-    driving: Task,
-    restored: Rc<Restored>,
+    driver_task: Task,
+    restored: Rc<RestoredScrapes>,
 }
 
 /// The targets' last scrapes in previous runs, by target key.
 #[derive(Default)]
-struct Restored {
+struct RestoredScrapes {
     scrapes: RefCell<HashMap<u64, Arc<Scrape>>>,
 }
 
-impl Restored {
+impl RestoredScrapes {
     fn add(&self, scrape: Arc<Scrape>) {
         if !scrape.route.has(Route::PUSHED) {
             self.scrapes.borrow_mut().insert(scrape.target.key, scrape);
@@ -44,8 +44,8 @@ impl Restored {
     }
 }
 
-impl LogTasks {
-    /// Opens the log in `dir`, and starts its tasks.
+impl WalTasks {
+    /// Opens the WAL in `dir`, and starts its tasks.
     pub(crate) fn open(
         dir: PathBuf,
         sync: SyncPolicy,
@@ -54,7 +54,7 @@ impl LogTasks {
         let first_segment = prepare(&dir).map_err(|error| error.to_string())?;
         options.hold_until_synced = sync != SyncPolicy::Never;
         options.salt = RandomState::new().hash_one(());
-        let log = Rc::new(RefCell::new(ShardLog::new(options, first_segment)));
+        let wal = Rc::new(RefCell::new(ShardLog::new(options, first_segment)));
         let options = DriverOptions {
             dir: dir.clone(),
             first_segment,
@@ -62,14 +62,15 @@ impl LogTasks {
             cursor_keep_ms: CURSOR_KEEP_MS,
             now_ms: clock::now_ms,
         };
-        let driver = Driver::new(log.clone(), options);
+        let driver = Driver::new(wal.clone(), options);
         driver.set_restoring(true);
         let tasks = Self {
             driver: driver.clone(),
-            driving: executor::spawn(async move { driver.run().await }),
+            driver_task: executor::spawn(async move { driver.run().await }),
             restored: Rc::default(),
         };
-        let (read, restored) = (log.clone(), tasks.restored.clone());
+        let read = wal.clone();
+        let restored = tasks.restored.clone();
         let driver = tasks.driver.clone();
         let restoring = executor::spawn(async move {
             while !read.borrow().adopted() {
@@ -83,7 +84,7 @@ impl LogTasks {
             driver.set_restoring(false);
         });
         restoring.detach();
-        Ok((log, tasks))
+        Ok((wal, tasks))
     }
 
     pub(crate) fn driver(&self) -> &Driver {
@@ -91,7 +92,7 @@ impl LogTasks {
     }
 
     pub(crate) fn is_writing(&mut self) -> bool {
-        !self.driving.has_ended()
+        !self.driver_task.has_ended()
     }
 
     /// Whether the targets' last scrapes are still being read.
@@ -99,9 +100,11 @@ impl LogTasks {
         self.driver.is_restoring()
     }
 
-    /// Adds last scrapes from the logs of an earlier shard count.
+    /// Adds last scrapes from the WALs of an earlier shard count.
     pub(crate) fn add_restored(&self, scrapes: Vec<Arc<Scrape>>) {
-        scrapes.into_iter().for_each(|one| self.restored.add(one));
+        scrapes
+            .into_iter()
+            .for_each(|scrape| self.restored.add(scrape));
     }
 
     /// The last scrapes that have been found, and not yet taken from here.

@@ -1,11 +1,10 @@
-//! Stores a shard's write-ahead log on disk and reads back what previous runs left there.
+//! Stores a shard's WAL on disk and reads back what previous runs left there.
 
 pub mod disk;
 pub mod driver;
 pub mod files;
 pub(crate) mod folder;
 mod gate;
-pub(crate) mod lacking;
 pub(crate) mod ledger;
 pub(crate) mod live;
 pub(crate) mod newer;
@@ -13,9 +12,10 @@ mod pace;
 pub(crate) mod reads;
 pub(crate) mod resting;
 pub mod restore;
+pub(crate) mod unacknowledged;
 
 use ringscrape_wal::cursor::CursorSet;
-use ringscrape_wal::cursor::orphans::{Orphan, remedy};
+use ringscrape_wal::cursor::orphans::{OrphanedBacklog, remedy};
 use ringscrape_wal::error::ReadError;
 use ringscrape_wal::recovery;
 use ringscrape_wal::storage::{FsStorage, Storage};
@@ -27,8 +27,8 @@ use std::time::Duration;
 /// process crash loses nothing that was written.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum SyncPolicy {
-    /// At this interval, or ten times as seldom while no written record is needed any more. The
-    /// default is one second.
+    /// At this interval, or at ten times the interval while all written records are acknowledged.
+    /// The default is one second.
     Every(Duration),
     /// After every write.
     Always,
@@ -66,7 +66,7 @@ impl FromStr for SyncPolicy {
     }
 }
 
-/// The directory of a shard's log below the storage path.
+/// The directory of a shard's WAL below the storage path.
 pub fn shard_dir(storage_path: &Path, shard: usize) -> PathBuf {
     storage_path.join("wal").join(format!("shard-{shard:03}"))
 }
@@ -96,9 +96,10 @@ fn prepare_in(storage: &dyn Storage, dir: &Path) -> Result<u64, ReadError> {
 #[cfg(test)]
 mod tests;
 
-/// Stores the size of a removed endpoint's backlog, and logs a new one.
-pub(crate) fn note_orphan(cursors: &mut CursorSet, orphan: &Orphan, samples: u64) {
-    if cursors.set_counted(orphan, samples) {
+/// Stores the number of samples that a removed endpoint has left unsent, and logs a warning the
+/// first time.
+pub(crate) fn record_orphan(cursors: &mut CursorSet, orphan: &OrphanedBacklog, samples: u64) {
+    if cursors.set_orphan_count(orphan, samples) {
         tracing::warn!(
             endpoint = &*orphan.endpoint,
             samples,

@@ -1,7 +1,8 @@
-//! Keeps the files that a newer release has written, in the folder `newer` of the storage path.
+//! Preserves files that a newer release has written, by copying them to the folder `newer` of the
+//! storage path.
 //!
-//! That folder is laid out like the storage path, so that the newer release can send it. Nothing
-//! deletes from it, whatever becomes of the originals.
+//! That folder is laid out like the storage path, so that the newer release can send the WALs in
+//! it. Nothing is deleted from it, whatever becomes of the originals.
 
 use ringscrape_wal::error::{Damage, DamageKind};
 use ringscrape_wal::format::{CURSOR_FILE, CURSOR_MAGIC, CURSOR_SLOT_BYTES, VERSION};
@@ -14,7 +15,7 @@ use tracing::error;
 /// The folder's name.
 pub const NEWER_FOLDER: &str = "newer";
 
-/// Keeps a file that this release cannot read, and says so. Blocks on the disk.
+/// Preserves a file that this release cannot read, and logs an error. Blocks on the disk.
 pub fn keep_newer(path: &Path) {
     match copy(path) {
         Ok(false) => {}
@@ -30,14 +31,18 @@ pub fn keep_newer(path: &Path) {
     }
 }
 
-/// Keeps each segment of `dir` in which a newer version was found, and what it takes to send it.
+/// Preserves each segment of `dir` that has a newer format version, and the files that are needed
+/// to send it.
 pub(crate) fn keep_segments(dir: &Path, damage: &[Damage]) {
-    let newer = damage.iter().filter(|it| it.kind == DamageKind::Version);
-    for segment in BTreeSet::from_iter(newer.map(|it| it.segment)) {
+    let newer = damage
+        .iter()
+        .filter(|damage| damage.kind == DamageKind::Version);
+    for segment in BTreeSet::from_iter(newer.map(|damage| damage.segment)) {
         keep_newer(&segment_path(dir, segment));
-        // Without these files, more is sent, or the operator has to name the shard count.
+        // Errors are ignored: without these files, some samples are sent twice, or the operator has
+        // to give the shard count.
         let _ = copy(&dir.join(CURSOR_FILE));
-        if let Some(wal) = dir.ancestors().find(|it| it.ends_with("wal")) {
+        if let Some(wal) = dir.ancestors().find(|path| path.ends_with("wal")) {
             let _ = copy(&wal.join("shards"));
         }
     }
@@ -56,14 +61,23 @@ pub(crate) fn keep_cursors(dir: &Path) {
 
 /// Returns false if there is a copy already, or if the file is not in a storage path.
 fn copy(path: &Path) -> std::io::Result<bool> {
-    let is_adopted = |dir: &Path| dir.parent().is_some_and(|it| it.ends_with("adopted"));
-    let root = (path.ancestors()).find(|dir| dir.join("lock").is_file() && !is_adopted(dir));
-    let to = root.and_then(|it| Some(it.join(NEWER_FOLDER).join(path.strip_prefix(it).ok()?)));
+    let is_adopted = |dir: &Path| dir.parent().is_some_and(|path| path.ends_with("adopted"));
+    let root = path
+        .ancestors()
+        .find(|dir| dir.join("lock").is_file() && !is_adopted(dir));
+    let to = root.and_then(|other_path| {
+        Some(
+            other_path
+                .join(NEWER_FOLDER)
+                .join(path.strip_prefix(other_path).ok()?),
+        )
+    });
     let Some(to) = to.filter(|to| !to.exists()) else {
         return Ok(false);
     };
     fs::create_dir_all(to.with_file_name(""))?;
-    // A link takes neither time nor space, but cursors are overwritten in place.
+    // A hard link takes neither time nor space, but the cursor file must be copied because it is
+    // overwritten in place.
     if path.ends_with(CURSOR_FILE) || fs::hard_link(path, &to).is_err() {
         fs::copy(path, &to)?;
     }

@@ -9,10 +9,10 @@ use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 const LARGE_HEAP_BYTES: usize = 128 << 20;
 
 /// Returning free memory to the system is worthwhile once the heap has grown by `GROWTH_PAGES_MIN`
-/// pages and by 1/`GROWTH_SHARE` of its size, or by 1/`LARGE_GROWTH_SHARE` if it is large.
+/// pages and by 1/`GROWTH_DIVISOR` of its size, or by 1/`LARGE_GROWTH_DIVISOR` if it is large.
 const GROWTH_PAGES_MIN: u64 = 64;
-const GROWTH_SHARE: u64 = 64;
-const LARGE_GROWTH_SHARE: u64 = 16;
+const GROWTH_DIVISOR: u64 = 64;
+const LARGE_GROWTH_DIVISOR: u64 = 16;
 /// The number of the process's anonymous pages after free memory was last returned to the system.
 static TRIMMED_PAGES: AtomicU64 = AtomicU64::new(0);
 
@@ -49,7 +49,7 @@ pub fn trim() {
 /// Like [`trim`], but leaves a large heap to another thread. The caller then waits only if it
 /// allocates while its own arena is trimmed.
 pub(crate) fn trim_soon() {
-    /// The requests that no finished trim has served.
+    /// The number of trim requests that no finished trim has served yet.
     static REQUESTS: AtomicU64 = AtomicU64::new(0);
     let serve = || {
         loop {
@@ -65,7 +65,8 @@ pub(crate) fn trim_soon() {
     } else if REQUESTS.fetch_add(1, Relaxed) == 0 {
         let thread = std::thread::Builder::new().name("heap".into());
         let started = thread.spawn(move || {
-            // The thread inherits the shard's one core. Give it those of the main thread.
+            // The new thread inherits the shard's pinning to one core. Give it the main thread's
+            // cores instead.
             if let Ok(cores) = sched_getaffinity(Pid::this()) {
                 let _ = sched_setaffinity(Pid::from_raw(0), &cores);
             }
@@ -94,8 +95,8 @@ pub fn heap_bytes() -> Option<usize> {
     None
 }
 
-/// [`heap_bytes`] of a small heap. That would lock a large one for too long, so of such a heap it
-/// gives the resident bytes.
+/// Returns [`heap_bytes`] for a small heap. For a large heap, which that would lock for too long,
+/// returns the resident bytes.
 pub fn quick_heap_bytes() -> Option<usize> {
     large_heap_bytes().or_else(heap_bytes)
 }
@@ -116,8 +117,8 @@ fn large_heap_bytes() -> Option<usize> {
 pub(crate) fn has_grown() -> bool {
     let before = TRIMMED_PAGES.load(Relaxed);
     let share = match before as usize * page_bytes() < LARGE_HEAP_BYTES {
-        true => GROWTH_SHARE,
-        false => LARGE_GROWTH_SHARE,
+        true => GROWTH_DIVISOR,
+        false => LARGE_GROWTH_DIVISOR,
     };
     let bound = before + GROWTH_PAGES_MIN.max(before / share);
     anonymous_pages().is_some_and(|pages| pages > bound)

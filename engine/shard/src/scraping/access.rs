@@ -44,14 +44,14 @@ impl AccessLoader {
         task::spawn(async move {
             let access = read(&key, &source).await;
             let is_final = access.is_ok() && !may_change(&key.config);
-            let answer = AccessAnswer {
+            let response = AccessAnswer {
                 key,
                 access,
                 is_final,
                 source,
             };
-            // A shard that has ended needs no answer.
-            let _ = shard.send(message(answer)).await;
+            // A shard that has ended needs no response.
+            let _ = shard.send(message(response)).await;
         });
     }
 }

@@ -3,15 +3,15 @@
 use ringscrape_scrape::Outcome;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 
-/// The samples and staleness markers since the start.
+/// The numbers of samples and staleness markers that were appended since the start.
 #[derive(Debug, Default)]
-pub struct Appended {
+pub struct AppendedSamples {
     floats: AtomicU64,
     histograms: AtomicU64,
 }
 
-impl Appended {
-    pub(super) fn note(&self, outcome: &Outcome) {
+impl AppendedSamples {
+    pub(super) fn record(&self, outcome: &Outcome) {
         let mut floats = u64::from(outcome.layout.len) + u64::from(outcome.stats.stale_markers);
         if let Some(sides) = &outcome.sides {
             let histograms = sides.histograms.len() as u64;

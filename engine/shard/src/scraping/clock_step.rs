@@ -6,7 +6,7 @@
 use super::Scrapes;
 use crate::targets::schedule::SlotProgress;
 use crate::targets::{Lifecycle, TargetEntry};
-use ringscrape_cluster::now::{CLOCK_WAIT_MS_MAX, ClockWatch, Now, SetBack};
+use ringscrape_cluster::now::{CLOCK_WAIT_MS_MAX, ClockStep, ClockWatch, Now};
 use tokio::sync::mpsc::UnboundedSender;
 
 /// A shorter step is not worth a warning.
@@ -21,12 +21,12 @@ pub(super) fn in_ms(now: ringscrape_fetch::Now) -> Now {
 
 impl Scrapes {
     /// Reports steps from now on, and one that came after `since` while this shard was starting.
-    pub(crate) fn watch_clock(&mut self, reports: UnboundedSender<SetBack>, since: Now) {
+    pub(crate) fn watch_clock(&mut self, reports: UnboundedSender<ClockStep>, since: Now) {
         self.clock_reports = Some(reports);
         self.report_step(ClockWatch::new(since).observe(in_ms(super::now())));
     }
 
-    fn report_step(&self, step: Option<SetBack>) {
+    fn report_step(&self, step: Option<ClockStep>) {
         if let Some(step) = step.filter(|step| step.is_large || step.step_ms >= REPORTED_MS_MIN)
             && let Some(reports) = &self.clock_reports
         {
@@ -44,11 +44,11 @@ impl Scrapes {
         };
         let now_ms = in_ms(now).unix_ms;
         self.now = now;
-        let highest_ms = &mut self.figures.highest_timestamp_ms;
+        let highest_ms = &mut self.stats.highest_timestamp_ms;
         *highest_ms = now_ms.min(*highest_ms);
         let mut waiting = Vec::new();
         for (index, entry) in self.targets.iter_mut() {
-            set_back(entry, step, now_ms);
+            apply_clock_step(entry, step, now_ms);
             let is_scraped = matches!(
                 entry.lifecycle,
                 Lifecycle::Assigned | Lifecycle::Ending { .. }
@@ -63,8 +63,9 @@ impl Scrapes {
     }
 }
 
-fn set_back(entry: &mut TargetEntry, step: SetBack, now_ms: i64) {
-    // If the assignment had not begun, the control loop decides anew when it does.
+fn apply_clock_step(entry: &mut TargetEntry, step: ClockStep, now_ms: i64) {
+    // If the assignment had not begun before the step, the control loop decides again when it
+    // begins.
     if entry.from_ms <= step.latest_ms {
         entry.from_ms = entry.from_ms.min(now_ms);
     }
@@ -78,14 +79,14 @@ fn set_back(entry: &mut TargetEntry, step: SetBack, now_ms: i64) {
         *stale_at_ms = stale_at_ms.map(corrected);
     }
     entry.progress = SlotProgress::starting_at(&entry.slots, entry.from_ms.max(now_ms + 1));
-    if !entry.is_active() {
+    if !entry.has_activity() {
         return;
     }
     entry.forget_times();
     if let Some(start) = &mut entry.last_start {
         start.timestamp_ms = corrected(start.timestamp_ms);
     }
-    if let Some(trouble) = entry.trouble.existing() {
+    if let Some(trouble) = entry.problems.existing() {
         trouble.owner_crashed_ms = trouble.owner_crashed_ms.map(corrected);
     }
     if let Some(running) = &mut entry.running {

@@ -1,11 +1,11 @@
 //! Starts the fetch of a running scrape, once it has credentials and an address.
 //!
-//! With a host name, it waits for a lookup, falls back on old addresses, and moves on from an
-//! address that does not answer.
+//! For a host name, the scrape waits for a lookup, falls back on expired addresses if DNS fails,
+//! and tries the next address if one does not respond.
 
 use super::{Fetcher, Scrapes};
 use crate::interface::{AccessAnswer, Addresses, FromShard, HostPort};
-use crate::targets::{Host, NameState, RunningScrape, TargetEntry};
+use crate::targets::{Host, LookupState, RunningScrape, TargetEntry};
 use ringscrape_dns::hosts::LookupError;
 use ringscrape_fetch::{Access, FetchError, FetchRequest, Phase, Transport};
 use std::sync::Arc;
@@ -13,7 +13,7 @@ use std::task::Context;
 
 /// The longest wait for a lookup before old addresses are used, and for an address before the next
 /// is tried. A lost query or SYN is sent again within this time.
-const PATIENCE_MS_MAX: u64 = 2_000;
+const FALLBACK_DELAY_MS_MAX: u64 = 2_000;
 /// The shortest wait for an address, as in RFC 8305.
 const CONNECT_MS_MIN: u64 = 250;
 /// The most lookup results handled in one iteration of the loop.
@@ -24,7 +24,7 @@ impl Scrapes {
     pub(super) fn connect(&mut self, fetcher: &mut Fetcher, index: usize) {
         let now_ms = self.now.monotonic_ns / 1_000_000;
         self.targets[index].wait_for(None);
-        let access = match self.targets[index].link.client.clone() {
+        let access = match self.targets[index].connection.client.clone() {
             None => None,
             Some(client) => match self.targets.clients().access(&client, index, now_ms) {
                 None => return self.targets[index].wait_for(Some(Phase::Credentials)),
@@ -44,11 +44,11 @@ impl Scrapes {
             Ok(request) => request,
             Err(error) => return self.fetch_failed(index, error),
         };
-        let host = entry.link.host.take().unwrap_or_else(|| {
+        let host = entry.connection.host.take().unwrap_or_else(|| {
             let url = entry.target.url_parts();
             Host::new(&url.host, url.port)
         });
-        match entry.link.host.insert(host) {
+        match entry.connection.host.insert(host) {
             Host::Address(addresses) => {
                 let addresses = addresses.clone();
                 fetcher.start(index as u32, request, addresses, self.now, self);
@@ -93,17 +93,17 @@ impl Scrapes {
         });
     }
 
-    pub(crate) fn take_access(&mut self, answer: AccessAnswer, now_ms: u64) {
-        self.targets.clients().answered(answer, now_ms);
+    pub(crate) fn take_access(&mut self, response: AccessAnswer, now_ms: u64) {
+        self.targets.clients().store_response(response, now_ms);
     }
 
     /// Whether an awaited lookup has ended. If not, its end wakes `context`.
     pub(crate) fn poll_addresses(&mut self, context: &mut Context<'_>) -> bool {
-        self.names.poll_awaited(context)
+        self.resolver.poll_awaited(context)
     }
 
-    /// Starts a fetch from `name`. If its addresses have expired, they serve only to go on with an
-    /// open connection.
+    /// Starts a fetch from the host `name`. If its addresses have expired, they are used only to
+    /// continue with an open connection.
     fn fetch_by_name(
         &mut self,
         fetcher: &mut Fetcher,
@@ -112,17 +112,19 @@ impl Scrapes {
         name: &HostPort,
     ) {
         let now_ms = self.monotonic_ms();
-        let host = self.names.cache.get(name, now_ms);
-        let (addresses, are_expired) = (host.addresses.clone(), host.is_expired(now_ms));
+        let host = self.resolver.cache.get(name, now_ms);
+        let addresses = host.addresses.clone();
+        let are_expired = host.is_expired(now_ms);
         let dns_failure = host.failure.clone().filter(|_| are_expired);
         if host.needs_refresh(now_ms) {
-            self.names.start(name, None, self.timeout_ms(index), now_ms);
+            self.resolver
+                .start(name, None, self.timeout_ms(index), now_ms);
         }
         if let Some(state) = self.name_state(index) {
-            state.own = Some(name.clone());
+            state.host = Some(name.clone());
             state.dns_failure = dns_failure;
         }
-        self.watch_connect(index, addresses.len());
+        self.limit_connect_time(index, addresses.len());
         fetcher.start_with(
             index as u32,
             request,
@@ -135,24 +137,25 @@ impl Scrapes {
 
     /// Makes a running scrape wait for a lookup of `name`.
     pub(super) fn wait_for_lookup(&mut self, index: usize, name: HostPort) {
-        let (timeout_ms, now_ms) = (self.timeout_ms(index), self.monotonic_ms());
-        self.names.start(&name, Some(index), timeout_ms, now_ms);
+        let timeout_ms = self.timeout_ms(index);
+        let now_ms = self.monotonic_ms();
+        self.resolver.start(&name, Some(index), timeout_ms, now_ms);
         if let Some(state) = self.name_state(index) {
             state.awaited = Some(name);
             state.dns_failure = None;
         }
-        self.check_after(index, (timeout_ms / 3).min(PATIENCE_MS_MAX));
+        self.check_after(index, (timeout_ms / 3).min(FALLBACK_DELAY_MS_MAX));
     }
 
     /// Continues the scrapes whose lookups have ended.
     pub(super) fn poll_lookups(&mut self, fetcher: &mut Fetcher) {
         let now_ms = self.monotonic_ms();
         for _ in 0..RESULTS_PER_TURN_MAX {
-            let Some((name, waiting)) = self.names.take_finished(now_ms) else {
+            let Some((name, waiting)) = self.resolver.take_finished(now_ms) else {
                 return;
             };
-            let host = self.names.cache.get(&name, now_ms);
-            let (result, failure) = match (&host.failure, host.old_addresses(now_ms)) {
+            let host = self.resolver.cache.get(&name, now_ms);
+            let (result, failure) = match (&host.failure, host.fallback_addresses(now_ms)) {
                 (failure, Some(addresses)) => (Ok(addresses), failure.clone()),
                 (Some(cause), None) => (Err(cause.to_string()), None),
                 (None, None) => (Err(LookupError::NoSuchHost.to_string()), None),
@@ -163,7 +166,7 @@ impl Scrapes {
                     .name_state(index)
                     .is_some_and(|state| state.awaited.as_ref() == Some(&name))
                 {
-                    self.deliver(fetcher, index, &name, result.clone(), failure.clone());
+                    self.deliver_addresses(fetcher, index, &name, result.clone(), failure.clone());
                 }
             }
         }
@@ -177,24 +180,24 @@ impl Scrapes {
             .name_state(index)
             .and_then(|state| state.awaited.clone())
         {
-            let host = self.names.cache.get(&name, now_ms);
-            if let Some(old) = host.old_addresses(now_ms) {
+            let host = self.resolver.cache.get(&name, now_ms);
+            if let Some(old) = host.fallback_addresses(now_ms) {
                 let cause = host
                     .failure
                     .clone()
-                    .unwrap_or_else(|| "no answer in time".into());
-                self.deliver(fetcher, index, &name, Ok(old), Some(cause));
+                    .unwrap_or_else(|| "no response in time".into());
+                self.deliver_addresses(fetcher, index, &name, Ok(old), Some(cause));
             }
         } else if fetcher.try_next_address(index as u32, self.now, self)
             && let Some(state) = self.name_state(index)
         {
-            state.given_up += 1;
+            state.attempts_timed_out += 1;
             let addresses = state.addresses;
-            self.watch_connect(index, addresses);
+            self.limit_connect_time(index, addresses);
         }
     }
 
-    fn deliver(
+    fn deliver_addresses(
         &mut self,
         fetcher: &mut Fetcher,
         index: usize,
@@ -206,17 +209,17 @@ impl Scrapes {
             state.awaited = None;
             state.dns_failure = dns_failure;
         }
-        self.watch_connect(index, result.as_ref().map_or(0, |all| all.len()));
+        self.limit_connect_time(index, result.as_ref().map_or(0, |all| all.len()));
         fetcher.deliver_addresses(index as u32, &name.host, result, self.now, self);
     }
 
     /// Limits the wait for a connection to one of several `addresses`.
-    fn watch_connect(&mut self, index: usize, addresses: usize) {
+    fn limit_connect_time(&mut self, index: usize, addresses: usize) {
         if addresses > 1
             && let Some(state) = self.name_state(index)
         {
             state.addresses = addresses;
-            let given_up = state.given_up;
+            let given_up = state.attempts_timed_out;
             self.check_after(
                 index,
                 connect_ms(self.timeout_ms(index), addresses, given_up),
@@ -226,12 +229,13 @@ impl Scrapes {
 
     /// Sets a running scrape's timer to `after_ms` from now, or to its timeout if that is earlier.
     fn check_after(&mut self, index: usize, after_ms: u64) {
-        let (timeout_ms, now_ms) = (self.timeout_ms(index), self.monotonic_ms());
+        let timeout_ms = self.timeout_ms(index);
+        let now_ms = self.monotonic_ms();
         let Some(running) = self.running(index) else {
             return;
         };
         let left_ms = (running.started_us / 1_000 + timeout_ms).saturating_sub(now_ms);
-        running.name.is_check_due = after_ms < left_ms;
+        running.lookup.is_check_due = after_ms < left_ms;
         let at_ms = self.now.unix_ns / 1_000_000 + after_ms.min(left_ms) as i64;
         self.set_timer(index, at_ms);
     }
@@ -240,8 +244,8 @@ impl Scrapes {
         self.targets.get_mut(index)?.running.as_deref_mut()
     }
 
-    pub(super) fn name_state(&mut self, index: usize) -> Option<&mut NameState> {
-        self.running(index).map(|running| &mut running.name)
+    pub(super) fn name_state(&mut self, index: usize) -> Option<&mut LookupState> {
+        self.running(index).map(|running| &mut running.lookup)
     }
 
     fn timeout_ms(&self, index: usize) -> u64 {
@@ -274,20 +278,21 @@ impl TargetEntry {
                 unix_socket: self.target.url.unix_socket.clone(),
                 access,
             })?);
-            self.link.request = Some(request.clone());
+            self.connection.request = Some(request.clone());
             if !request.is_direct() {
                 let (host, port) = request.peer();
-                self.link.host = Some(Host::new(host, port));
+                self.connection.host = Some(Host::new(host, port));
             }
         }
         Ok(request)
     }
 }
 
-/// How long to wait for one of several `addresses`, after `given_up` did not answer. One round
-/// leaves half of the timeout for the response. Each further round waits twice as long.
+/// How long to wait for a connection to one of several `addresses`, after `given_up` attempts have
+/// timed out. One round through all addresses leaves half of the timeout for the response. Each
+/// further round waits twice as long.
 fn connect_ms(timeout_ms: u64, addresses: usize, given_up: usize) -> u64 {
-    let share_ms = (timeout_ms / 2 / addresses as u64).clamp(CONNECT_MS_MIN, PATIENCE_MS_MAX);
+    let share_ms = (timeout_ms / 2 / addresses as u64).clamp(CONNECT_MS_MIN, FALLBACK_DELAY_MS_MAX);
     share_ms << (given_up / addresses).min(16)
 }
 
@@ -299,7 +304,7 @@ mod tests {
     fn addresses_share_half_of_the_timeout_and_each_round_waits_longer() {
         let waits = [0, 3, 4, 8].map(|given_up| connect_ms(10_000, 4, given_up));
         assert_eq!(waits, [1_250, 1_250, 2_500, 5_000]);
-        assert_eq!(connect_ms(60_000, 2, 0), PATIENCE_MS_MAX);
+        assert_eq!(connect_ms(60_000, 2, 0), FALLBACK_DELAY_MS_MAX);
         assert_eq!(connect_ms(1_000, 50, 0), CONNECT_MS_MIN);
     }
 }

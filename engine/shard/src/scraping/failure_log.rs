@@ -27,7 +27,8 @@ pub fn create_files(config: &Config) -> Result<(), String> {
     for job in &config.scrape_configs {
         if let Some(path) = &job.failure_log_file {
             open(path).map_err(|error| {
-                let (job, path) = (&job.job_name, path.display());
+                let job = &job.job_name;
+                let path = path.display();
                 format!("`scrape_failure_log_file` of job {job:?}: cannot open {path}: {error}")
             })?;
         }

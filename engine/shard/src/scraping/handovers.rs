@@ -18,15 +18,16 @@ pub(crate) struct Handovers {
     /// The series that targets' previous owners handed over, with their arrival times, by target
     /// key. Kept until the target's first scrape.
     pub(super) received: HashMap<u64, (Arc<Scrape>, u64)>,
-    /// What has been handed over, by target key, until the target's next slot. If the target is
-    /// back by then, no other node has scraped it.
+    /// The last scrapes that this shard has handed over, by target key, each with the time of the
+    /// target's next slot. If the target comes back before that time, no other node has scraped it.
     pub(super) sent: HashMap<u64, (Arc<Scrape>, i64)>,
-    /// The targets that were removed after their handovers, and need staleness markers if those
-    /// fail. By key, each with its next slot and the monotonic time of its removal.
-    pub(super) unmarked: HashMap<u64, (i64, u64)>,
+    /// The targets that were removed after their handovers, and need staleness markers if the
+    /// handovers fail. By key, each with the time of its next slot and the monotonic time of its
+    /// removal.
+    pub(super) awaiting_markers: HashMap<u64, (i64, u64)>,
     /// Keys of the targets that wait to be handed over, oldest first.
     pub(super) leaving: VecDeque<u64>,
-    /// Last scrapes of departing targets, grouped by new owner, that wait for room in the control
+    /// Last scrapes of departing targets, grouped by new owner, that wait for space in the control
     /// loop's mailbox.
     pub(super) outgoing: Vec<(Arc<str>, Vec<Arc<Scrape>>)>,
     /// Whether the control loop must still be told that this shard stalled for so long that other
@@ -44,7 +45,7 @@ impl Handovers {
             restored: HashMap::new(),
             received: HashMap::new(),
             sent: HashMap::new(),
-            unmarked: HashMap::new(),
+            awaiting_markers: HashMap::new(),
             leaving: VecDeque::new(),
             outgoing: Vec::new(),
             has_stalled: false,
@@ -68,7 +69,7 @@ impl Handovers {
         self.restored = HashMap::new();
     }
 
-    /// What a target's previous owner has handed over, unless its last scrape has failed.
+    /// The last scrape that a target's previous owner has handed over, unless that scrape failed.
     pub(crate) fn last_scrape(&self, key: u64) -> Option<&Arc<Scrape>> {
         let (scrape, _) = self.received.get(&key)?;
         let automatic = scrape.layout.runs.last().map_or(0, |run| run.to - run.from);
@@ -77,7 +78,7 @@ impl Handovers {
     }
 
     /// Restores a target's series before its first scrape. Returns whether they came from the
-    /// target's previous owner rather than from the log.
+    /// target's previous owner rather than from the WAL.
     pub(super) fn restore(&mut self, state: &mut TargetState) -> bool {
         let key = state.target().key;
         match (self.restored.remove(&key), self.received.remove(&key)) {
@@ -150,7 +151,7 @@ impl Handovers {
         std::mem::take(&mut self.needs_flush)
     }
 
-    /// Whether messages wait for room in the control loop's mailbox.
+    /// Whether messages wait for space in the control loop's mailbox.
     pub(crate) fn is_waiting(&self) -> bool {
         self.has_stalled || !self.outgoing.is_empty()
     }

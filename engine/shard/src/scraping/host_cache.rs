@@ -2,18 +2,18 @@
 //! looked up again.
 
 use crate::interface::{Addresses, HostPort};
-use ringscrape_dns::hosts::{Family, Found, LookupError, in_turns};
+use ringscrape_dns::hosts::{Family, HostAddresses, LookupError, interleave};
 use std::collections::HashMap;
 use std::sync::Arc;
 
 /// How often a name in use is looked up in the background, whatever its TTL. This finds an open
 /// connection to an address that the name has lost, and costs far less than a lookup per scrape.
 const REFRESH_MS: u64 = 30_000;
-/// The longest TTL that counts. Docker's DNS gives 600 s, although a container that is made anew
-/// gets another address and may leave its own to another.
+/// Longer TTLs are cut to this. Docker's DNS gives 600 s, although a recreated container gets a new
+/// address, and its old one may go to another container.
 const TTL_MS_MAX: u64 = 5_000;
 /// For how long after their TTL addresses serve for new connections while DNS fails.
-const OLD_MS_MAX: u64 = 60 * 60_000;
+const EXPIRED_USE_MS_MAX: u64 = 60 * 60_000;
 /// How long an unused name stays cached.
 const NAME_KEPT_MS_MAX: u64 = 10 * 60_000;
 
@@ -26,12 +26,12 @@ pub(super) struct HostCache {
 /// What is known about one name.
 #[derive(Default)]
 pub(super) struct CachedHost {
-    /// The last answer for each address family. Empty if there is no such host.
+    /// The last response for each address family. Empty if there is no such host.
     pub(super) addresses: Addresses,
     /// The fully qualified name under which DNS has the addresses.
     full_name: Option<Arc<str>>,
     expires_at_ms: u64,
-    /// When the TTL of the last answer for each [`Family`] ends.
+    /// When the TTL of the last response for each [`Family`] ends.
     family_expires_at_ms: [u64; 2],
     /// Why the last lookup failed, if DNS was the cause.
     pub(super) failure: Option<Arc<str>>,
@@ -76,8 +76,8 @@ impl CachedHost {
     }
 
     /// The addresses for a new connection while DNS fails.
-    pub(super) fn old_addresses(&self, now_ms: u64) -> Option<Addresses> {
-        let is_usable = now_ms.saturating_sub(self.expires_at_ms) < OLD_MS_MAX;
+    pub(super) fn fallback_addresses(&self, now_ms: u64) -> Option<Addresses> {
+        let is_usable = now_ms.saturating_sub(self.expires_at_ms) < EXPIRED_USE_MS_MAX;
         (is_usable && !self.addresses.is_empty()).then(|| self.addresses.clone())
     }
 
@@ -87,14 +87,14 @@ impl CachedHost {
     }
 
     /// The fully qualified name that a lookup should expect the host under.
-    pub(super) fn known_as(&self, now_ms: u64) -> Option<Arc<str>> {
-        self.old_addresses(now_ms).and(self.full_name.clone())
+    pub(super) fn expected_full_name(&self, now_ms: u64) -> Option<Arc<str>> {
+        self.fallback_addresses(now_ms).and(self.full_name.clone())
     }
 
     /// Stores the result of a lookup.
     pub(super) fn end_lookup(
         &mut self,
-        result: &Result<Found, LookupError>,
+        result: &Result<HostAddresses, LookupError>,
         port: u16,
         now_ms: u64,
     ) {
@@ -106,11 +106,11 @@ impl CachedHost {
                 let kept = found.unanswered.filter(|family| {
                     let expires_at_ms = self.family_expires_at_ms[*family as usize];
                     found.full_name == self.full_name
-                        && now_ms.saturating_sub(expires_at_ms) < OLD_MS_MAX
+                        && now_ms.saturating_sub(expires_at_ms) < EXPIRED_USE_MS_MAX
                 });
                 let old = self.addresses.iter().copied();
                 let old = old.filter(|address| Some(Family::of(address)) == kept);
-                self.addresses = in_turns(found.with_port(port), old).into_iter().collect();
+                self.addresses = interleave(found.with_port(port), old).into_iter().collect();
                 self.full_name = found.full_name.clone();
                 self.expires_at_ms = now_ms + (found.ttl.as_millis() as u64).min(TTL_MS_MAX);
                 for family in [Family::V4, Family::V6] {
@@ -132,7 +132,9 @@ impl CachedHost {
                 self.failure = Some(cause.as_str().into());
                 if self.full_name.as_ref() == Some(full_name) {
                     let old = self.addresses.iter().copied();
-                    self.addresses = old.filter(|one| Family::of(one) == *unanswered).collect();
+                    self.addresses = old
+                        .filter(|address| Family::of(address) == *unanswered)
+                        .collect();
                     self.expires_at_ms = match self.addresses.is_empty() {
                         true => 0,
                         false => self.family_expires_at_ms[*unanswered as usize],
@@ -150,14 +152,14 @@ mod tests {
 
     /// A host that was looked up at 1 s.
     fn known(ttl_s: u64) -> CachedHost {
-        let found = Found {
+        let found = HostAddresses {
             addresses: vec![([127, 0, 0, 1], 0).into()],
             ttl: Duration::from_secs(ttl_s),
             full_name: Some("a.test.".into()),
             unanswered: None,
         };
         let mut host = CachedHost::default();
-        assert!(host.is_expired(0) && host.old_addresses(0).is_none());
+        assert!(host.is_expired(0) && host.fallback_addresses(0).is_none());
         assert!(host.begin_lookup() && !host.begin_lookup());
         host.end_lookup(&Ok(found), 9, 1_000);
         host
@@ -178,7 +180,7 @@ mod tests {
         let mut host = known(600);
         assert!(!host.is_expired(2_000) && host.is_expired(1_000 + TTL_MS_MAX));
         host.expire(2_000);
-        assert!(host.is_expired(2_000) && host.old_addresses(2_000).is_some());
+        assert!(host.is_expired(2_000) && host.fallback_addresses(2_000).is_some());
     }
 
     #[test]
@@ -186,10 +188,13 @@ mod tests {
         let mut host = known(5);
         host.end_lookup(&Err(LookupError::Failed("silent".into())), 9, 7_000);
         assert_eq!(host.failure.as_deref(), Some("silent"));
-        assert_eq!(host.old_addresses(7_000), Some(host.addresses.clone()));
-        assert_eq!(host.known_as(7_000).as_deref(), Some("a.test."));
-        let late_ms = 6_000 + OLD_MS_MAX;
-        assert!(host.old_addresses(late_ms).is_none() && host.known_as(late_ms).is_none());
+        assert_eq!(host.fallback_addresses(7_000), Some(host.addresses.clone()));
+        assert_eq!(host.expected_full_name(7_000).as_deref(), Some("a.test."));
+        let late_ms = 6_000 + EXPIRED_USE_MS_MAX;
+        assert!(
+            host.fallback_addresses(late_ms).is_none()
+                && host.expected_full_name(late_ms).is_none()
+        );
     }
 
     #[test]
@@ -198,7 +203,7 @@ mod tests {
         host.end_lookup(&Err(LookupError::NoSuchHost), 9, 2_000);
         assert!(host.is_expired(2_000) && host.addresses.is_empty());
         host.end_lookup(&Err(LookupError::Failed("silent".into())), 9, 3_000);
-        assert!(host.old_addresses(3_000).is_none());
+        assert!(host.fallback_addresses(3_000).is_none());
     }
 
     #[test]
@@ -216,10 +221,14 @@ mod tests {
         assert_eq!([1, 2, 3].map(is_kept), [false, true, true]);
     }
 
-    fn found(name: &str, ips: &[&str], unanswered: Option<Family>) -> Result<Found, LookupError> {
+    fn found(
+        name: &str,
+        ips: &[&str],
+        unanswered: Option<Family>,
+    ) -> Result<HostAddresses, LookupError> {
         let address =
             |ip: &&str| std::net::SocketAddr::new(ip.parse().expect("it is an address"), 0);
-        Ok(Found {
+        Ok(HostAddresses {
             addresses: ips.iter().map(address).collect(),
             ttl: Duration::from_secs(1),
             full_name: Some(name.into()),
@@ -228,9 +237,18 @@ mod tests {
     }
 
     /// Stores `result`, and returns the addresses as text.
-    fn after(host: &mut CachedHost, result: &Result<Found, LookupError>, now_ms: u64) -> String {
+    fn after(
+        host: &mut CachedHost,
+        result: &Result<HostAddresses, LookupError>,
+        now_ms: u64,
+    ) -> String {
         host.end_lookup(result, 9, now_ms);
-        Vec::from_iter(host.addresses.iter().map(|one| one.ip().to_string())).join(" ")
+        Vec::from_iter(
+            host.addresses
+                .iter()
+                .map(|address| address.ip().to_string()),
+        )
+        .join(" ")
     }
 
     #[test]
@@ -240,11 +258,14 @@ mod tests {
         let late = |name| found(name, &["10.0.0.2"], Some(Family::V6));
         after(host, &both, 0);
         assert_eq!(after(host, &late("a."), 2_000), "10.0.0.2 ::1");
-        assert_eq!(after(host, &late("a."), OLD_MS_MAX), "10.0.0.2 ::1");
-        assert_eq!(after(host, &late("a."), OLD_MS_MAX + 1_000), "10.0.0.2");
+        assert_eq!(after(host, &late("a."), EXPIRED_USE_MS_MAX), "10.0.0.2 ::1");
+        assert_eq!(
+            after(host, &late("a."), EXPIRED_USE_MS_MAX + 1_000),
+            "10.0.0.2"
+        );
         for replacing in [late("a.other."), found("a.", &["10.0.0.2"], None)] {
-            after(host, &both, 2 * OLD_MS_MAX);
-            assert_eq!(after(host, &replacing, 2 * OLD_MS_MAX), "10.0.0.2");
+            after(host, &both, 2 * EXPIRED_USE_MS_MAX);
+            assert_eq!(after(host, &replacing, 2 * EXPIRED_USE_MS_MAX), "10.0.0.2");
         }
     }
 

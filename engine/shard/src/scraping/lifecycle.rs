@@ -6,7 +6,7 @@ use crate::clock;
 use crate::interface::{CompactAssignment, Ending, HANDOVERS_PER_MESSAGE_MAX, Removal, Until};
 use crate::targets::{Departure, Lifecycle, TargetEntry};
 use ringscrape_aggregation::Scraped;
-use ringscrape_scrape::admission::Admitted;
+use ringscrape_scrape::admission::AdmissionState;
 use ringscrape_wal::definition::{Layout, Run, next_id};
 use ringscrape_wal::scrape::Scrape;
 use std::collections::HashSet;
@@ -20,13 +20,13 @@ impl Scrapes {
     pub(crate) fn add(&mut self, assignments: Vec<CompactAssignment>) {
         let now_ms = clock::now_ms();
         for assignment in assignments {
-            self.limits.note(&assignment.target);
+            self.series_limits.record_assignment(&assignment.target);
             let own = (
                 assignment.target.key.0,
                 assignment.slots.from_ms,
                 assignment.is_new,
             );
-            (self.intake).assign(own, &mut self.log.borrow_mut(), now_ms);
+            self.intake.assign(own, &mut self.wal.borrow_mut(), now_ms);
             self.assign(assignment, now_ms);
         }
     }
@@ -34,7 +34,7 @@ impl Scrapes {
     /// Adds a target, or gives it a new assignment.
     pub(super) fn assign(&mut self, assignment: CompactAssignment, now_ms: i64) {
         let key = assignment.target.key.0;
-        self.handovers.unmarked.remove(&key);
+        self.handovers.awaiting_markers.remove(&key);
         if let Some((scrape, next_ms)) = self.handovers.sent.remove(&key)
             && assignment.slots.from_ms.max(now_ms) <= next_ms
             && self.targets.find(key).is_none()
@@ -52,19 +52,20 @@ impl Scrapes {
         }
     }
 
-    /// Counts the slots that an ending assignment has left as missed, and applies the queued one.
-    /// If there is none, returns how the assignment ends.
+    /// Ends a target's assignment: counts its unused slots as missed, and applies the queued
+    /// assignment. If none is queued, returns how the assignment ends.
     fn close_assignment(&mut self, index: usize) -> Option<Until> {
         let entry = &mut self.targets[index];
         let Lifecycle::Ending(end) = &mut entry.lifecycle else {
             return None;
         };
-        let (until, replacement) = (end.until.clone(), end.replacement.take());
+        let until = end.until.clone();
+        let replacement = end.replacement.take();
         let missed = entry.progress.close(&entry.slots, until.at_ms);
         self.count_missed(index, missed);
         let entry = &mut self.targets[index];
-        if entry.trouble.owner_crashed_ms.is_some() {
-            entry.trouble.owner_crashed_ms = None;
+        if entry.problems.owner_crashed_ms.is_some() {
+            entry.problems.owner_crashed_ms = None;
         }
         let Some(next) = replacement else {
             return Some(until);
@@ -117,29 +118,31 @@ impl Scrapes {
             return;
         };
         let entry = &mut self.targets[index];
-        // A fetch may go on until the staleness markers are due. Where another target continues the
-        // series, its result could come out of order.
+        // A running fetch may continue until the staleness markers are due. It is cancelled if
+        // another target continues the series, because its result could arrive out of order.
         let is_fetching = entry
             .running
             .as_ref()
-            .is_some_and(|one| one.waits_for.is_none());
+            .is_some_and(|scrape| scrape.waits_for.is_none());
         let ends_elsewhere = self.intake.has_rules()
-            && matches!(&entry.lifecycle, Lifecycle::Leaving(it)
-                if it.is_handed_over && !it.has_failed);
+            && matches!(&entry.lifecycle, Lifecycle::Leaving(departure)
+                if departure.is_handed_over && !departure.has_failed);
         if !is_fetching || ends_elsewhere || removal.series != Ending::Stale {
             fetcher.forget(index as u32);
-            if entry.is_active() {
+            if entry.has_activity() {
                 entry.running = None;
             }
         }
         match &removal.series {
-            // The next owner's rules count it by now, so that node ends its series, unless the
-            // handover fails. Without rules both do.
+            // By now the next owner's aggregation rules include the target, so that node ends its
+            // series, unless the handover fails. Without rules, both nodes end them.
             Ending::Stale if ends_elsewhere => {
                 if !entry.target.scrape_config.rules.options().no_stale_markers {
-                    let next = (entry.progress).next(&entry.slots, self.now.unix_ns / 1_000_000);
+                    let next = entry
+                        .progress
+                        .next(&entry.slots, self.now.unix_ns / 1_000_000);
                     let times = (next.at_ms, self.now.monotonic_ns / 1_000_000);
-                    self.handovers.unmarked.insert(removal.key, times);
+                    self.handovers.awaiting_markers.insert(removal.key, times);
                 }
             }
             Ending::Stale => return self.mark_removed(index, false),
@@ -148,7 +151,7 @@ impl Scrapes {
             Ending::HandOverTo(node) => self.hand_over(index, node, clock::now_ms()),
         }
         self.handovers.needs_flush = true;
-        self.leave(index);
+        self.drop_moved_target(index);
     }
 
     /// Schedules a target's removal. Staleness markers are written unless the target comes back, or
@@ -161,14 +164,14 @@ impl Scrapes {
         entry.lifecycle = Lifecycle::Removed {
             stale_at_ms: (!has_successor).then_some(end_ms),
         };
-        self.note_removal(index);
+        self.notify_aggregation_of_removal(index);
         // Wait another 1.1 scrape intervals before writing staleness markers, as Prometheus does.
         // The target may come back meanwhile, or turn up in another job.
         self.set_timer(index, end_ms.max(now_ms) + interval_ms + interval_ms / 10);
     }
 
     /// Tells aggregation if the target's series are going to get staleness markers.
-    fn note_removal(&mut self, index: usize) {
+    fn notify_aggregation_of_removal(&mut self, index: usize) {
         let entry = &self.targets[index];
         let rules = &entry.target.scrape_config.rules;
         if let Lifecycle::Removed {
@@ -178,7 +181,7 @@ impl Scrapes {
         {
             let removal = (entry.target.key.0, end_ms, rules.track_timestamps_staleness);
             self.intake
-                .remove(removal, &mut self.log.borrow_mut(), clock::now_ms());
+                .remove(removal, &mut self.wal.borrow_mut(), clock::now_ms());
         }
     }
 
@@ -194,7 +197,7 @@ impl Scrapes {
     }
 
     /// Drops a target whose series continue on another node.
-    pub(super) fn leave(&mut self, index: usize) {
+    pub(super) fn drop_moved_target(&mut self, index: usize) {
         let entry = &mut self.targets[index];
         if let Some(timer) = entry.timer.take() {
             self.wheel.cancel(timer);
@@ -205,17 +208,20 @@ impl Scrapes {
             && departure.until_ms <= now_ms
         {
             let target = (entry.target.key.0, entry.slots.interval_ms() as i64);
-            (self.intake).disown(target, &mut self.log.borrow_mut(), now_ms);
+            self.intake
+                .note_unowned(target, &mut self.wal.borrow_mut(), now_ms);
         }
         self.hand_over_if_leaving(index);
-        self.forget(index);
+        self.drop_target(index);
     }
 
     /// Drops a target that has no timer.
-    pub(super) fn forget(&mut self, index: usize) {
-        let (entry, mut log) = (&mut self.targets[index], self.log.borrow_mut());
-        (self.intake).forget(entry.target.key.0, &mut log, clock::now_ms());
-        log.forget_target(entry.state().target().id);
+    pub(super) fn drop_target(&mut self, index: usize) {
+        let entry = &mut self.targets[index];
+        let mut wal = self.wal.borrow_mut();
+        self.intake
+            .forget(entry.target.key.0, &mut wal, clock::now_ms());
+        wal.forget_target(entry.state().target().id);
         self.targets.remove(index);
     }
 
@@ -233,8 +239,9 @@ impl Scrapes {
                 self.hand_over_if_leaving(index);
             }
         }
-        if !self.intake.is_at_rest() {
-            (self.intake).expire(&mut self.log.borrow_mut(), clock::now_ms());
+        if !self.intake.is_idle() {
+            self.intake
+                .expire_unassigned(&mut self.wal.borrow_mut(), clock::now_ms());
             for (to, scrape) in self.intake.take_handovers(clock::now_ms()) {
                 self.handovers.push(&to, scrape);
             }
@@ -255,7 +262,7 @@ impl Scrapes {
             .outgoing
             .iter()
             .map(|(_, scrapes)| scrapes.len());
-        ending + waiting.sum::<usize>() + self.intake.waiting()
+        ending + waiting.sum::<usize>() + self.intake.pending_handovers()
     }
 
     fn hand_over_if_leaving(&mut self, index: usize) {
@@ -273,40 +280,55 @@ impl Scrapes {
         {
             return;
         }
-        if let Some(claim) = entry.state().admitted_mut().and_then(Admitted::take_claim) {
-            self.limits.claims.keep(claim, clock::monotonic_ms());
+        if let Some(claim) = entry
+            .state()
+            .admitted_mut()
+            .and_then(AdmissionState::take_priority_record)
+        {
+            self.series_limits
+                .claims
+                .insert(claim, clock::monotonic_ms());
         }
         // The new owner needs the route if it has to end the series.
         let route = entry.route.clone();
         let known = match entry.last_scrape_ms() {
-            Some(at_ms) => (entry.state().hand_over(&mut self.tables, at_ms))
+            Some(at_ms) => entry
+                .state()
+                .hand_over(&mut self.tables, at_ms)
                 .map(|scrape| Arc::new(Scrape { route, ..scrape })),
             None => self.handovers.take(entry.target.key.0),
         };
         if let Some(scrape) = known {
-            // If the new owner crashes before it has sent copies, the target probably comes back.
+            // Keep a copy of which series are admitted under the limit. If the new owner crashes
+            // before it has sent its own copies, the target probably comes back here.
             if entry
                 .admitted()
-                .is_some_and(|one| one.scarce_places().is_some())
+                .is_some_and(|admitted| admitted.series_to_preserve().is_some())
             {
-                (self.limits.copies).keep(vec![scrape.clone()], clock::monotonic_ms());
+                self.series_limits
+                    .copies
+                    .keep(vec![scrape.clone()], clock::monotonic_ms());
             }
-            self.figures.handovers_sent += 1;
+            self.stats.handovers_sent += 1;
             let times = (
                 until_ms,
                 entry.slots.time_ms(entry.slots.number_from(until_ms)),
             );
-            (self.handovers.sent).insert(scrape.target.key, (scrape.clone(), times.1));
-            let log = &mut self.log.borrow_mut();
-            (self.intake).hand_over((to.clone(), scrape), times, log, clock::now_ms());
+            self.handovers
+                .sent
+                .insert(scrape.target.key, (scrape.clone(), times.1));
+            let wal = &mut self.wal.borrow_mut();
+            self.intake
+                .hand_over((to.clone(), scrape), times, wal, clock::now_ms());
         }
     }
 
-    /// Takes back the duty to end the series of a target whose handover has failed.
+    /// Handles a failed handover, after which this node must end the target's series itself.
     pub(crate) fn fail_handover(&mut self, last: &Scrape) {
-        if let Some((next_ms, _)) = self.handovers.unmarked.remove(&last.target.key) {
-            // The next owner may still scrape it, and must not have its samples refused.
-            self.log_markers(last, clock::now_ms().min(next_ms - 1));
+        if let Some((next_ms, _)) = self.handovers.awaiting_markers.remove(&last.target.key) {
+            // Date the markers before the next slot: the next owner may still scrape the target,
+            // and its samples must not be refused as out of order.
+            self.append_markers(last, clock::now_ms().min(next_ms - 1));
         } else if let Some(index) = self.targets.find(last.target.key)
             && let Lifecycle::Leaving(departure) = &mut self.targets[index].lifecycle
         {
@@ -314,21 +336,22 @@ impl Scrapes {
         }
     }
 
-    /// Logs staleness markers for the series of a handed-over target that no node continues.
+    /// Appends staleness markers for the series of a handed-over target that no node continues.
     pub(crate) fn end_unclaimed(&mut self, last: &Scrape) {
         if self.handovers.received.remove(&last.target.key).is_some() {
-            self.figures.handovers_unused += 1;
+            self.stats.handovers_unused += 1;
         }
         let now_ms = clock::now_ms();
-        self.log_markers(last, now_ms);
-        (self.intake).forget(last.target.key, &mut self.log.borrow_mut(), now_ms);
+        self.append_markers(last, now_ms);
+        self.intake
+            .forget(last.target.key, &mut self.wal.borrow_mut(), now_ms);
     }
 
     /// Ends the series of an inherited scrape at `at_ms`.
-    pub(super) fn log_markers(&mut self, last: &Scrape, at_ms: i64) {
+    pub(super) fn append_markers(&mut self, last: &Scrape, at_ms: i64) {
         let stale = tracked_runs(last);
         let count: u32 = stale.iter().map(|run| run.to - run.from).sum();
-        self.figures.stale_markers += u64::from(count);
+        self.stats.stale_markers += u64::from(count);
         let now_ms = clock::now_ms();
         let markers = Scrape {
             target: last.target.clone(),
@@ -343,16 +366,19 @@ impl Scrapes {
             stale: stale.into(),
             sides: None,
         };
-        let mut log = self.log.borrow_mut();
-        let markers = (self.intake).decide(markers, Scraped::default, &mut log, now_ms);
-        log.append(Arc::new(markers), now_ms);
-        log.forget_target(last.target.id);
+        let mut wal = self.wal.borrow_mut();
+        let markers = self
+            .intake
+            .decide(markers, Scraped::default, &mut wal, now_ms);
+        wal.append(Arc::new(markers), now_ms);
+        wal.forget_target(last.target.id);
     }
 
     /// See `Message::PassedOn`.
     pub(crate) fn pass_on(&mut self, keys: &[u64], at_ms: i64) {
         for key in keys {
-            self.intake.pass_on(*key, &mut self.log.borrow_mut(), at_ms);
+            self.intake
+                .note_forwarded(*key, &mut self.wal.borrow_mut(), at_ms);
         }
     }
 
@@ -365,22 +391,23 @@ impl Scrapes {
             let stays =
                 |index: usize| !matches!(self.targets[index].lifecycle, Lifecycle::Leaving(_));
             let is_assigned = index.is_some_and(stays);
-            (self.intake).receive(
+            self.intake.receive_handover(
                 &scrape,
                 is_assigned,
-                &mut self.log.borrow_mut(),
+                &mut self.wal.borrow_mut(),
                 clock::now_ms(),
             );
-            // The inputs of a target that was removed before they came end with it.
+            // If the target was removed before its handover arrived, the aggregation inputs in the
+            // handover end too.
             if let Some(index) = index {
-                self.note_removal(index);
+                self.notify_aggregation_of_removal(index);
             }
             match index.filter(|index| self.targets[*index].last_scrape_ms().is_some()) {
                 // A handover that arrives while the target's first scrape is still running is in
                 // time.
                 Some(index) => match self.targets[index].state().take_over(&scrape) {
-                    true => self.figures.handovers_used += 1,
-                    false => self.figures.handovers_late += 1,
+                    true => self.stats.handovers_used += 1,
+                    false => self.stats.handovers_late += 1,
                 },
                 None => {
                     let now_ms = self.now.monotonic_ns / 1_000_000;
@@ -392,7 +419,8 @@ impl Scrapes {
 
     /// Drops old handovers whose targets were never assigned to this shard.
     pub(super) fn expire_handovers(&mut self, now_ms: u64) {
-        (self.handovers.unmarked)
+        self.handovers
+            .awaiting_markers
             .retain(|_, (_, at_ms)| now_ms.saturating_sub(*at_ms) < UNCLAIMED_MS_MAX);
         let unix_ms = self.now.unix_ns / 1_000_000;
         self.handovers
@@ -405,25 +433,25 @@ impl Scrapes {
             // late its first scrape on this node is.
             now_ms.saturating_sub(*came_ms) < UNCLAIMED_MS_MAX || targets.find(*key).is_some()
         });
-        self.figures.handovers_unused += (before - self.handovers.received.len()) as u64;
+        self.stats.handovers_unused += (before - self.handovers.received.len()) as u64;
     }
 
     /// Counts a target's missed scrapes, by the cause of the miss.
     pub(super) fn count_missed(&mut self, index: usize, missed: u64) {
         let entry = &mut self.targets[index];
         let was_paused = std::mem::take(&mut entry.was_paused);
-        let figures = &mut self.figures;
-        if entry.trouble.owner_crashed_ms.is_some() {
-            figures.slots_missed_takeover += missed;
+        let stats = &mut self.stats;
+        if entry.problems.owner_crashed_ms.is_some() {
+            stats.slots_missed_takeover += missed;
         } else if was_paused {
-            figures.slots_missed_held += missed;
+            stats.slots_missed_held += missed;
         } else {
-            figures.slots_missed_late += missed;
+            stats.slots_missed_late += missed;
         }
     }
 
     /// Pauses scraping if the loop is so late that other nodes may have taken the targets.
-    pub(crate) fn note_lateness(&mut self, late_ms: u64) {
+    pub(crate) fn pause_if_stalled(&mut self, late_ms: u64) {
         if self.standstill_ms > 0 && late_ms > self.standstill_ms {
             self.pause_after_stall();
         }

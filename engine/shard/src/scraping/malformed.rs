@@ -7,8 +7,8 @@ use std::sync::atomic::AtomicU64;
 use std::sync::atomic::Ordering::Relaxed;
 use tracing::warn;
 
-/// The time between two log lines.
-const QUIET_MS: u64 = 60_000;
+/// The minimum time between two warnings.
+const WARNING_INTERVAL_MS: u64 = 60_000;
 
 /// The count of skipped lines.
 #[derive(Debug, Default)]
@@ -23,10 +23,10 @@ impl MalformedLines {
         self.count.load(Relaxed)
     }
 
-    pub(super) fn note(&self, target: &CompactTarget, malformed: &Malformed) {
+    pub(super) fn record(&self, target: &CompactTarget, malformed: &Malformed) {
         self.count.fetch_add(malformed.count, Relaxed);
         let now_ms = clock::monotonic_ms();
-        let if_due = |until_ms| (now_ms >= until_ms).then_some(now_ms + QUIET_MS);
+        let if_due = |until_ms| (now_ms >= until_ms).then_some(now_ms + WARNING_INTERVAL_MS);
         let quiet = &self.quiet_until_ms;
         if quiet.fetch_update(Relaxed, Relaxed, if_due).is_ok() {
             let job = &target.scrape_config;

@@ -1,4 +1,4 @@
-//! Scrapes a shard's targets when they are due, and appends the results to the log.
+//! Scrapes a shard's targets when they are due, and appends the results to the WAL.
 //!
 //! This file has the state and its upkeep. `scrape` takes one scrape from its timer to its record,
 //! and `lifecycle` takes a target from its assignment to its end.
@@ -27,28 +27,28 @@ pub(crate) mod ticks;
 
 use crate::clock;
 use crate::executor::Io;
-use crate::interface::figures::ShardFigures;
+use crate::interface::stats::ShardStats;
 use crate::interface::status::Health;
 use crate::interface::{Condition, CostReport, FromShard, ShardIndex};
-use crate::log::live::{LogTasks, RESTORE_AGE_MS_MAX};
-use crate::memory::account::Account;
+use crate::log::live::{RESTORE_AGE_MS_MAX, WalTasks};
+use crate::memory::account::MemoryAccount;
 use crate::memory::budget::Budget;
 use crate::memory::heap;
 use crate::targets::Targets;
-use crate::targets::cardinality::changes::Changes;
+use crate::targets::cardinality::changes::SeriesChanges;
 use crate::targets::recent::ErrorBodies;
 use crate::targets::schedule::{Due, Wheel};
-use appended::Appended;
+use appended::AppendedSamples;
 use failure_log::FailureLog;
 use handovers::Handovers;
 use malformed::MalformedLines;
 use resolver::Resolver;
 use ringscrape_aggregation::Intake;
-use ringscrape_cluster::now::{ClockWatch, SetBack};
+use ringscrape_cluster::now::{ClockStep, ClockWatch};
 use ringscrape_fetch::{Epoll, Now, Sockets, Uring};
 use ringscrape_scrape::matcher::Tables;
 use ringscrape_wal::log::ShardLog;
-use series_limits::Limits;
+use series_limits::SeriesLimiter;
 use shaping::JobHashes;
 use start_queue::StartQueue;
 use std::cell::RefCell;
@@ -65,19 +65,19 @@ pub(crate) type Fetcher = ringscrape_fetch::Fetcher<Sockets>;
 pub(crate) struct Scrapes {
     targets: Targets,
     tables: Tables,
-    account: Account,
+    memory_account: MemoryAccount,
     malformed: Arc<MalformedLines>,
-    appended: Arc<Appended>,
-    limits: Limits,
+    appended: Arc<AppendedSamples>,
+    series_limits: SeriesLimiter,
     wheel: Wheel,
-    log: Rc<RefCell<ShardLog>>,
-    figures: ShardFigures,
+    wal: Rc<RefCell<ShardLog>>,
+    stats: ShardStats,
     handovers: Handovers,
     intake: Intake,
     job_hashes: JobHashes,
-    names: Resolver,
+    resolver: Resolver,
     failure_log: FailureLog,
-    changes: Changes,
+    series_changes: SeriesChanges,
     error_bodies: ErrorBodies,
     shard: ShardIndex,
     reports: mpsc::Sender<(ShardIndex, FromShard)>,
@@ -87,56 +87,56 @@ pub(crate) struct Scrapes {
     /// the targets. 0 turns the check off.
     standstill_ms: u64,
     due: Vec<Due>,
-    starts: StartQueue,
+    start_queue: StartQueue,
     /// The targets whose fetch is past its timeout. See `after_poll`.
     overdue: VecDeque<usize>,
     /// The time spent so far in `BodyReader::check`, during which no body is read.
-    checking_us: u64,
-    /// Whether the next group of scrapes begins with its largest.
+    body_check_us: u64,
+    /// Whether the next group of due scrapes starts with the target that has the most series.
     is_descending: bool,
     now: Now,
     restored_until_ms: u64,
     clock_watch: ClockWatch,
     /// Where this shard reports steps back of the wall clock, if it was asked to.
-    clock_reports: Option<mpsc::UnboundedSender<SetBack>>,
+    clock_reports: Option<mpsc::UnboundedSender<ClockStep>>,
 }
 
 impl Scrapes {
     pub(crate) fn new(
         shard: ShardIndex,
-        log: Rc<RefCell<ShardLog>>,
+        wal: Rc<RefCell<ShardLog>>,
         reports: mpsc::Sender<(ShardIndex, FromShard)>,
         standstill_ms: u64,
         budget: Arc<Budget>,
-        (malformed, appended): (Arc<MalformedLines>, Arc<Appended>),
+        (malformed, appended): (Arc<MalformedLines>, Arc<AppendedSamples>),
     ) -> Self {
         let now = now();
-        let tables = Tables::with_pool(log.borrow().pool().clone()).sharing_families();
+        let tables = Tables::with_pool(wal.borrow().pool().clone()).sharing_families();
         Self {
             targets: Targets::default(),
             tables,
-            account: Account::new(shard, budget),
+            memory_account: MemoryAccount::new(shard, budget),
             malformed,
             appended,
-            limits: Limits::default(),
+            series_limits: SeriesLimiter::default(),
             wheel: Wheel::new(now.monotonic_ns / 1_000_000),
-            log,
-            figures: ShardFigures::default(),
+            wal,
+            stats: ShardStats::default(),
             handovers: Handovers::new(shard, reports.clone()),
             failure_log: FailureLog::default(),
-            changes: Changes::default(),
+            series_changes: SeriesChanges::default(),
             error_bodies: ErrorBodies::default(),
             intake: Intake::default(),
             job_hashes: JobHashes::default(),
-            names: Resolver::new(),
+            resolver: Resolver::new(),
             shard,
             reports,
             is_paused: false,
             standstill_ms,
             due: Vec::new(),
-            starts: StartQueue::default(),
+            start_queue: StartQueue::default(),
             overdue: VecDeque::new(),
-            checking_us: 0,
+            body_check_us: 0,
             is_descending: false,
             restored_until_ms: clock::monotonic_ms() + RESTORE_AGE_MS_MAX as u64,
             clock_watch: ClockWatch::new(clock_step::in_ms(now)),
@@ -149,8 +149,8 @@ impl Scrapes {
         &self.targets
     }
 
-    pub(crate) fn account(&mut self) -> &mut Account {
-        &mut self.account
+    pub(crate) fn memory_account(&mut self) -> &mut MemoryAccount {
+        &mut self.memory_account
     }
 
     pub(crate) fn handovers(&mut self) -> &mut Handovers {
@@ -161,21 +161,21 @@ impl Scrapes {
         &mut self.intake
     }
 
-    /// What questions may read.
+    /// The state that inspection requests may read.
     pub(crate) fn view(&self) -> ScrapesView<'_> {
         ScrapesView {
             targets: &self.targets,
             handovers: &self.handovers,
-            limits: &self.limits,
-            changes: &self.changes,
+            limits: &self.series_limits,
+            changes: &self.series_changes,
             error_bodies: &self.error_bodies,
-            samples: self.figures.samples,
+            samples: self.stats.samples,
         }
     }
 
     /// The monotonic time at which the next timer expires or scrape is due, or `u64::MAX`.
     pub(crate) fn due_ms(&self) -> u64 {
-        match self.starts.is_empty() {
+        match self.start_queue.is_empty() {
             true => self.wheel.next_deadline().unwrap_or(u64::MAX),
             false => 0,
         }
@@ -186,17 +186,20 @@ impl Scrapes {
     }
 
     pub(crate) fn handle_limits(&mut self, message: series_limits::LimitsMessage) {
-        self.limits.handle(message, &self.targets, &self.handovers);
+        self.series_limits
+            .handle(message, &self.targets, &self.handovers);
     }
 
-    /// Takes the targets' last scrapes of previous runs, in which their first scrapes look for
-    /// earlier series.
-    pub(crate) fn take_restored(&mut self, log: &LogTasks, now_ms: u64) {
-        for record in log.restored().values() {
-            self.limits.claims.consider(record, &self.targets, now_ms);
+    /// Takes the targets' last scrapes that were read from the WAL of previous runs. Each target's
+    /// first scrape compares its series with them.
+    pub(crate) fn take_restored(&mut self, wal: &WalTasks, now_ms: u64) {
+        for record in wal.restored().values() {
+            self.series_limits
+                .claims
+                .add_if_missed(record, &self.targets, now_ms);
         }
-        self.handovers.add_restored(log.restored().drain());
-        self.limits.has_read_log = !log.is_restoring();
+        self.handovers.add_restored(wal.restored().drain());
+        self.series_limits.has_read_wal = !wal.is_restoring();
         if now_ms >= self.restored_until_ms {
             self.handovers.forget_restored();
         }
@@ -205,12 +208,13 @@ impl Scrapes {
     pub(crate) fn measure_memory(&mut self, now_ms: u64) {
         let entries = self.targets.iter().map(|(_, entry)| entry);
         let scraped = entries.filter(|entry| !entry.lifecycle.is_removed());
-        (self.account).measure(now_ms, scraped.map(|entry| entry.held_bytes));
+        self.memory_account
+            .measure(now_ms, scraped.map(|entry| entry.held_bytes));
     }
 
     pub(crate) fn sweep_series(&mut self) {
         self.tables.sweep();
-        self.account.note_sweep();
+        self.memory_account.record_sweep();
     }
 
     /// Drops what has expired or is unused. Returns the bytes freed since the last call.
@@ -218,36 +222,36 @@ impl Scrapes {
         self.targets.sweep();
         self.intake.sweep();
         self.job_hashes.sweep();
-        self.names.cache.sweep(now_ms);
+        self.resolver.cache.sweep(now_ms);
         self.expire_handovers(now_ms);
-        self.limits.copies.expire(now_ms);
-        self.limits.claims.expire(now_ms);
-        self.sweep_notes(now_ms);
+        self.series_limits.copies.expire(now_ms);
+        self.series_limits.claims.expire(now_ms);
+        self.sweep_history(now_ms);
         if self.targets.shrink_if_sparse() {
             // Many targets were removed, so returning their memory is worth a few milliseconds.
             self.tables.trim();
-            self.log.borrow_mut().trim();
+            self.wal.borrow_mut().trim();
             heap::trim_soon();
         }
-        let log_bytes = self.log.borrow_mut().shrink();
-        log_bytes + self.tables.take_bytes_freed() + self.tables.free_scratch()
+        let wal_bytes = self.wal.borrow_mut().shrink();
+        wal_bytes + self.tables.take_bytes_freed() + self.tables.free_scratch()
     }
 
     pub(crate) fn condition(&self) -> Condition {
-        let log = self.log.borrow();
-        let stats = log.stats();
+        let wal = self.wal.borrow();
+        let stats = wal.stats();
         let mut condition = Condition {
             write_failures: stats.failures_no_space
                 + stats.failures_sync
                 + stats.failures_io
                 + stats.failures_slow,
-            is_log_suspended: log.suspended() || log.is_stalled(),
-            is_log_stalled: log.is_stalled(),
-            is_short_of_cpu: self.starts.is_short_of_cpu(clock::monotonic_ms()),
+            is_wal_suspended: wal.suspended() || wal.is_stalled(),
+            is_wal_stalled: wal.is_stalled(),
+            is_short_of_cpu: self.start_queue.is_short_of_cpu(clock::monotonic_ms()),
             ..Condition::default()
         };
         for (_, entry) in self.targets.iter() {
-            if entry.is_active()
+            if entry.has_activity()
                 && entry.target.scrape_config.is_clustered
                 && !entry.lifecycle.is_removed()
             {
@@ -258,17 +262,18 @@ impl Scrapes {
         condition
     }
 
-    /// The counters and gauges of the scrapes and the log.
-    pub(crate) fn figures(&self, fetcher: &Fetcher) -> ShardFigures {
-        let (tables, fetcher) = (self.tables.memory_use(), fetcher.memory_use());
-        let log = self.log.borrow();
-        let pooled_bytes = tables.scratch_bytes + fetcher.pooled_bytes + log.pool().bytes();
-        ShardFigures {
-            log: log.stats(),
-            damaged: log.stats().damaged_places,
-            caps: log.cap_uses(clock::now_ms()),
-            cursor_saves_failed: log.cursors().failed_saves(),
-            segment: log.end().segment,
+    /// The counters and gauges of the scrapes and the WAL.
+    pub(crate) fn stats(&self, fetcher: &Fetcher) -> ShardStats {
+        let tables = self.tables.memory_use();
+        let fetcher = fetcher.memory_use();
+        let wal = self.wal.borrow();
+        let pooled_bytes = tables.scratch_bytes + fetcher.pooled_bytes + wal.pool().bytes();
+        ShardStats {
+            wal: wal.stats(),
+            damaged: wal.stats().damaged_places,
+            caps: wal.cap_uses(clock::now_ms()),
+            cursor_saves_failed: wal.cursors().failed_saves(),
+            segment: wal.end().segment,
             failure_log_lines_lost: self.failure_log.lost(),
             memory: BTreeMap::from([
                 ("text", tables.text_bytes as u64),
@@ -279,11 +284,11 @@ impl Scrapes {
                 ("connections", fetcher.connections_bytes as u64),
                 ("bodies", fetcher.bodies_bytes as u64),
                 ("pooled", pooled_bytes as u64),
-                ("wal_tail", log.stats().tail_bytes),
-                ("wal_pending", log.pending_bytes()),
-                ("keyframes", log.keyframe_bytes() as u64),
+                ("wal_tail", wal.stats().tail_bytes),
+                ("wal_pending", wal.pending_bytes()),
+                ("keyframes", wal.keyframe_bytes() as u64),
             ]),
-            ..self.figures.clone()
+            ..self.stats.clone()
         }
     }
 }
@@ -292,8 +297,8 @@ impl Scrapes {
 pub(crate) struct ScrapesView<'a> {
     pub(crate) targets: &'a Targets,
     pub(crate) handovers: &'a Handovers,
-    pub(crate) limits: &'a Limits,
-    pub(crate) changes: &'a Changes,
+    pub(crate) limits: &'a SeriesLimiter,
+    pub(crate) changes: &'a SeriesChanges,
     pub(crate) error_bodies: &'a ErrorBodies,
     pub(crate) samples: u64,
 }

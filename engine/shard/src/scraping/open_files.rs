@@ -1,17 +1,18 @@
-//! Divides the connections that the process may keep open among its shards, by their targets.
+//! Divides the connections that the process may keep open among its shards, in proportion to their
+//! numbers of targets.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 
-/// One shard's part of the limit.
-pub(crate) struct OpenFiles {
+/// Computes one shard's share of the limit on open connections.
+pub(crate) struct ConnectionShare {
     connections_max: usize,
     all_targets: Arc<AtomicUsize>,
     own_targets: usize,
 }
 
-impl OpenFiles {
-    /// The shards that count their targets in `all_targets` have `connections_max` together.
+impl ConnectionShare {
+    /// `connections_max` is the limit for all shards that count their targets in `all_targets`.
     pub(crate) fn new(connections_max: usize, all_targets: Arc<AtomicUsize>) -> Self {
         Self {
             connections_max,
@@ -20,7 +21,8 @@ impl OpenFiles {
         }
     }
 
-    /// How many connections this shard may have, now that it has so many `targets`.
+    /// Records that this shard has `targets` targets, and returns how many connections it may keep
+    /// open.
     pub(crate) fn share_for(&mut self, targets: usize) -> usize {
         let before = std::mem::replace(&mut self.own_targets, targets);
         if before != targets {
@@ -32,7 +34,7 @@ impl OpenFiles {
     }
 }
 
-impl Drop for OpenFiles {
+impl Drop for ConnectionShare {
     fn drop(&mut self) {
         self.share_for(0);
     }
@@ -45,7 +47,7 @@ mod tests {
     #[test]
     fn each_target_has_a_connection_while_all_fit_however_uneven_the_shards_are() {
         let all = Arc::<AtomicUsize>::default();
-        let [mut large, mut small] = [(); 2].map(|()| OpenFiles::new(100, all.clone()));
+        let [mut large, mut small] = [(); 2].map(|()| ConnectionShare::new(100, all.clone()));
         small.share_for(3);
         assert_eq!((large.share_for(97), small.share_for(3)), (97, 3));
         small.share_for(50);

@@ -1,9 +1,9 @@
 //! Carries the targets of retiring shards over to the shards that replace them.
 
 use super::Scrapes;
-use super::series_limits::Limits;
+use super::series_limits::SeriesLimiter;
 use crate::clock;
-use crate::interface::figures::ShardFigures;
+use crate::interface::stats::ShardStats;
 use crate::interface::status::Health;
 use crate::interface::{CompactAssignment, OwnSlots};
 use crate::targets::schedule::SlotProgress;
@@ -14,18 +14,18 @@ use std::sync::Arc;
 /// What a shard knew of its targets when it stopped scraping.
 #[derive(Debug)]
 pub(crate) struct RetiredScrapes {
-    targets: Vec<Moving>,
+    targets: Vec<RetiredTarget>,
     last_scrapes: Vec<Arc<Scrape>>,
     intake: Intake,
-    limits: Limits,
-    figures: ShardFigures,
+    limits: SeriesLimiter,
+    stats: ShardStats,
     was_paused: bool,
-    /// On the monotonic clock.
+    /// When the shard retired, on the monotonic clock.
     at_ms: u64,
 }
 
 #[derive(Debug)]
-struct Moving {
+struct RetiredTarget {
     assignment: CompactAssignment,
     progress: SlotProgress,
     was_paused: bool,
@@ -34,9 +34,11 @@ struct Moving {
 }
 
 impl Scrapes {
-    /// Call it after `cancel_running`, and only if no assignment is about to end.
+    /// Collects the state that the replacing shards need. Call it after `cancel_running`, and only
+    /// if no assignment is about to end.
     pub(crate) fn retire(&mut self) -> RetiredScrapes {
-        let (mut targets, mut last_scrapes) = (Vec::new(), self.handovers.take_all());
+        let mut targets = Vec::new();
+        let mut last_scrapes = self.handovers.take_all();
         for (_, entry) in self.targets.iter_mut() {
             if entry.lifecycle.is_removed() {
                 continue;
@@ -49,15 +51,15 @@ impl Scrapes {
             let assignment = CompactAssignment {
                 target: entry.target.clone(),
                 route: entry.route.clone(),
-                forced_error: entry.trouble.forced_error.as_deref().cloned(),
+                forced_error: entry.problems.forced_error.as_deref().cloned(),
                 slots: OwnSlots {
                     from_ms: entry.from_ms,
-                    after_crash: entry.trouble.owner_crashed_ms.is_some(),
+                    after_crash: entry.problems.owner_crashed_ms.is_some(),
                     until: None,
                 },
                 is_new: false,
             };
-            targets.push(Moving {
+            targets.push(RetiredTarget {
                 assignment,
                 progress: entry.progress,
                 was_paused: entry.was_paused,
@@ -69,14 +71,14 @@ impl Scrapes {
             targets,
             last_scrapes,
             intake: std::mem::take(&mut self.intake),
-            limits: std::mem::take(&mut self.limits),
-            figures: self.figures.clone(),
+            limits: std::mem::take(&mut self.series_limits),
+            stats: self.stats.clone(),
             was_paused: self.is_paused,
             at_ms: clock::monotonic_ms(),
         }
     }
 
-    /// Goes on with those targets of the retired shard `index` whose key `is_own`.
+    /// Takes over the targets of the retired shard `index` whose keys `is_own` accepts.
     pub(crate) fn inherit(
         &mut self,
         index: usize,
@@ -84,23 +86,31 @@ impl Scrapes {
         is_own: &dyn Fn(u64) -> bool,
     ) {
         if index == self.shard {
-            self.figures = old.figures.clone();
+            self.stats = old.stats.clone();
         }
         self.intake.inherit(&old.intake, is_own);
-        self.limits.inherit(&old.limits, is_own);
+        self.series_limits.inherit(&old.limits, is_own);
         let (now_ms, unix_ms) = (clock::monotonic_ms(), clock::now_ms());
-        for last in old.last_scrapes.iter().filter(|it| is_own(it.target.key)) {
-            (self.handovers.received).insert(last.target.key, (last.clone(), now_ms));
+        for last in old
+            .last_scrapes
+            .iter()
+            .filter(|scrape| is_own(scrape.target.key))
+        {
+            self.handovers
+                .received
+                .insert(last.target.key, (last.clone(), now_ms));
         }
-        let is_coming = |it: &&Moving| is_own(it.assignment.target.key.0);
+        let is_coming = |moving: &&RetiredTarget| is_own(moving.assignment.target.key.0);
         for moving in old.targets.iter().filter(is_coming) {
             let (index, _) = self.targets.add(moving.assignment.clone(), unix_ms);
             let entry = &mut self.targets[index];
-            (entry.progress, entry.is_catching_up) = (moving.progress, true);
+            entry.progress = moving.progress;
+            entry.is_catching_up = true;
             entry.was_paused = moving.was_paused;
             // The cluster judges this node by the health and the costs of its targets.
             if moving.health != Health::Unknown {
-                (entry.health, entry.series) = (moving.health, moving.series);
+                entry.health = moving.health;
+                entry.series = moving.series;
             }
             if moving.health == Health::Up {
                 self.targets.record_cost(index, moving.series);
@@ -109,7 +119,7 @@ impl Scrapes {
         }
         match old.was_paused {
             true => self.pause_after_stall(),
-            false => self.note_lateness(now_ms - old.at_ms),
+            false => self.pause_if_stalled(now_ms - old.at_ms),
         }
     }
 }

@@ -1,19 +1,19 @@
-//! Starts the scrapes that are due, reads their bodies and appends the results to the log.
+//! Starts the scrapes that are due, reads their bodies and appends the results to the WAL.
 
 use super::{Fetcher, Scrapes, error_text};
 use crate::clock;
 use crate::interface::HostPort;
 use crate::interface::status::Health;
-use crate::memory::budget::Claim;
+use crate::memory::budget::MemoryClaim;
 use crate::targets::recent::BodyStart;
 use crate::targets::schedule::SlotProgress;
-use crate::targets::{Lifecycle, NameState, RunningScrape, Start, TargetEntry};
+use crate::targets::{Lifecycle, LookupState, RunningScrape, ScrapeStart, TargetEntry};
 use ringscrape_exposition::Dialect;
 use ringscrape_fetch::{BodySink, FetchError, FetchStats, Now, Phase};
-use ringscrape_scrape::admission::Admitted;
+use ringscrape_scrape::admission::AdmissionState;
 use ringscrape_scrape::matcher::Tables;
 use ringscrape_scrape::{
-    BodyReader, Excess, Failure, Outcome, Report, ScrapeError, end_of_run, fail,
+    AbortReason, BodyReader, Failure, Outcome, Report, ScrapeError, end_of_run, fail,
 };
 use ringscrape_target::CompactTarget;
 use ringscrape_wal::definition::Layout;
@@ -22,20 +22,21 @@ use std::num::NonZeroU64;
 use std::sync::Arc;
 use tracing::warn;
 
-/// A target has caught up once a scrape is late by no more than this part of its interval.
-const ON_TIME_ONE_IN: u64 = 20;
+/// A target has caught up once a scrape is late by at most `1 / ON_TIME_DIVISOR` of its interval.
+const ON_TIME_DIVISOR: u64 = 20;
 
 impl Scrapes {
     /// Handles the expired timers: starts scrapes, notes overdue ones and drops finished targets.
     pub(crate) fn advance(&mut self, fetcher: &mut Fetcher, now: Now) {
         self.now = now;
         self.poll_lookups(fetcher);
-        self.starts.begin_turn(self.monotonic_ms());
+        self.start_queue.begin_turn(self.monotonic_ms());
         let mut due = std::mem::take(&mut self.due);
         self.wheel.advance(now.monotonic_ns / 1_000_000, &mut due);
-        // Targets of one program have about as many series. Next to each other they find their
-        // lines in the CPU's cache, and compress better.
-        // The direction alternates, because a request spans the end of one group and the next.
+        // Sort the due targets by their number of series, so that targets running the same program
+        // are scraped one after another. Their lines are then in the CPU's cache, and their samples
+        // compress better. The direction alternates, because a request spans the end of one group
+        // and the start of the next.
         let direction = if self.is_descending { -1 } else { 1 };
         self.is_descending ^= due.len() > 1;
         due.sort_by_cached_key(|due| {
@@ -57,16 +58,16 @@ impl Scrapes {
                 entry.running = None;
             }
             match entry.running.as_deref() {
-                Some(running) if running.name.is_check_due => self.check_progress(fetcher, index),
+                Some(running) if running.lookup.is_check_due => self.check_progress(fetcher, index),
                 Some(&RunningScrape {
                     waits_for: Some(phase),
                     ..
                 }) => self.finish(index, Err(FetchError::Timeout(phase))),
                 Some(_) => self.overdue.push_back(index),
                 None => match entry.lifecycle {
-                    Lifecycle::Assigned => self.starts.push(index, false),
-                    Lifecycle::Ending { .. } => self.starts.push(index, true),
-                    Lifecycle::Leaving { .. } => self.leave(index),
+                    Lifecycle::Assigned => self.start_queue.push(index, false),
+                    Lifecycle::Ending { .. } => self.start_queue.push(index, true),
+                    Lifecycle::Leaving { .. } => self.drop_moved_target(index),
                     Lifecycle::Removed { stale_at_ms } => {
                         self.end_series(fetcher, index, stale_at_ms)
                     }
@@ -82,7 +83,7 @@ impl Scrapes {
 
     fn next_start(&mut self) -> Option<usize> {
         let now_ms = self.now.unix_ns / 1_000_000;
-        self.starts.pop(self.monotonic_ms(), |index| {
+        self.start_queue.pop(self.monotonic_ms(), |index| {
             let entry = self.targets.get(index)?;
             // A target that was removed or assigned anew while it waited has a timer again.
             let is_due = entry.timer.is_none() && entry.running.is_none();
@@ -94,7 +95,7 @@ impl Scrapes {
     pub(super) fn schedule(&mut self, index: usize) {
         let now_ms = self.now.unix_ns / 1_000_000;
         let entry = &mut self.targets[index];
-        let now_ms = entry.owed_ms(now_ms).unwrap_or(now_ms);
+        let now_ms = entry.missed_slot_end_ms(now_ms).unwrap_or(now_ms);
         let Some(next) =
             entry
                 .progress
@@ -123,7 +124,7 @@ impl Scrapes {
         entry.timer = Some(self.wheel.set(index as u32, deadline_ms));
     }
 
-    /// Cancels the running scrapes at shutdown, without logging them as failed. Their slots are
+    /// Cancels the running scrapes at shutdown, without recording them as failed. Their slots are
     /// open again for a shard that replaces this one.
     pub(crate) fn cancel_running(&mut self, fetcher: &mut Fetcher) {
         for (index, entry) in self.targets.iter_mut() {
@@ -136,7 +137,7 @@ impl Scrapes {
         }
     }
 
-    /// Logs the staleness markers of all removed targets at shutdown, without the usual delay.
+    /// Appends the staleness markers of all removed targets at shutdown, without the usual delay.
     pub(crate) fn end_removed(&mut self, fetcher: &mut Fetcher) {
         let now_ms = clock::now_ms();
         let removed = self.targets.iter().filter_map(|(index, entry)| {
@@ -146,9 +147,12 @@ impl Scrapes {
             else {
                 return None;
             };
-            // If all nodes stop, the next run finds the places in the last record. That of a target
-            // that is down lists them, and its end would mark only the automatic series.
-            let places = entry.admitted().and_then(Admitted::scarce_places);
+            // Skip a target that is down and near its series limit. If all nodes stop, the next run
+            // reads its admitted series from its last record, and markers would replace that record
+            // while ending only the automatic series.
+            let places = entry
+                .admitted()
+                .and_then(AdmissionState::series_to_preserve);
             if places.is_some() && entry.health == Health::Down {
                 return None;
             }
@@ -165,7 +169,7 @@ impl Scrapes {
         }
     }
 
-    /// Logs the staleness markers of a removed target and drops it.
+    /// Appends the staleness markers of a removed target and drops it.
     fn end_series(&mut self, fetcher: &mut Fetcher, index: usize, stale_at_ms: Option<i64>) {
         fetcher.forget(index as u32);
         let entry = &mut self.targets[index];
@@ -177,22 +181,23 @@ impl Scrapes {
         if let Some(end_ms) = stale_at_ms {
             let has_markers = !entry.target.scrape_config.rules.options().no_stale_markers;
             if let Some(outcome) = end_of_run(&mut self.tables, entry.state(), end_ms) {
-                self.note_end(index, &outcome);
-                self.log_outcome(index, outcome, &[], end_ms);
+                self.record_series_end(index, &outcome);
+                self.append_outcome(index, outcome, &[], end_ms);
             } else if let Some(last) = inherited.filter(|_| has_markers)
                 && let Some(automatic) = last.layout.runs.last()
             {
-                // Nothing was restored: it was down, or all its series have their own timestamps.
+                // No series were restored, because the target was down or all its series have their
+                // own timestamps. End only the automatic series.
                 let automatic = Scrape {
                     route: entry.route.clone(),
                     layout: Layout::new([automatic.clone()].into()),
                     sides: None,
                     ..Scrape::clone(&last)
                 };
-                self.log_markers(&automatic, end_ms);
+                self.append_markers(&automatic, end_ms);
             }
         }
-        self.forget(index);
+        self.drop_target(index);
     }
 
     /// Starts a target's scrape that has come due.
@@ -200,13 +205,13 @@ impl Scrapes {
         let now_ms = self.now.unix_ns / 1_000_000;
         let started_us = clock::monotonic_us();
         let stalled_ms = started_us.saturating_sub(self.now.monotonic_ns / 1_000) / 1_000;
-        self.note_lateness(stalled_ms);
+        self.pause_if_stalled(stalled_ms);
         let entry = &mut self.targets[index];
         if self.is_paused {
             entry.was_paused = true;
             return;
         }
-        let slot_ms = entry.owed_ms(now_ms).unwrap_or(now_ms);
+        let slot_ms = entry.missed_slot_end_ms(now_ms).unwrap_or(now_ms);
         let own = entry
             .progress
             .next_before(&entry.slots, slot_ms, entry.lifecycle.until_ms());
@@ -218,13 +223,18 @@ impl Scrapes {
         {
             return self.end_assignment(index);
         }
-        if let Some(at_ms) = own.and_then(|_| self.limits.put_off(entry, now_ms)) {
+        if let Some(at_ms) = own.and_then(|_| self.series_limits.postponed_until_ms(entry, now_ms))
+        {
             return self.set_timer(index, at_ms);
         }
         let Some(begun) = own.and_then(|_| entry.progress.begin(&entry.slots, slot_ms)) else {
             return self.schedule(index);
         };
-        if begun.missed > 0 && self.starts.note_missed(interval_ms, self.monotonic_ms()) {
+        if begun.missed > 0
+            && self
+                .start_queue
+                .record_missed(interval_ms, self.monotonic_ms())
+        {
             warn!(
                 shard = self.shard,
                 "short of CPU: targets are scraped less often than configured; raise the CPU \
@@ -232,54 +242,61 @@ impl Scrapes {
             );
         }
         self.count_missed(index, begun.missed);
-        self.figures.slot_lateness.record(begun.late_ms * 1_000);
+        self.stats.slot_lateness.record(begun.late_ms * 1_000);
         let entry = &mut self.targets[index];
-        if let Some(crashed_ms) = entry.trouble.owner_crashed_ms {
-            entry.trouble.owner_crashed_ms = None;
+        if let Some(crashed_ms) = entry.problems.owner_crashed_ms {
+            entry.problems.owner_crashed_ms = None;
             let after_ms = now_ms.saturating_sub(crashed_ms).max(0).unsigned_abs();
-            self.figures.takeover.record(after_ms * 1_000);
-            entry.recent.was_there |= entry.recent.layout.is_none();
+            self.stats.takeover.record(after_ms * 1_000);
+            entry.recent.has_preexisting_series |= entry.recent.layout.is_none();
         }
         if entry.last_scrape_ms().is_none() {
             let last = self.handovers.last_scrape(entry.target.key.0).cloned();
             let inherited = self.handovers.inherited(entry.target.key.0);
             let inherited_ms = inherited.map(|last| last.timestamp_ms);
             if self.handovers.restore(entry.state()) {
-                self.figures.handovers_used += u64::from(!entry.is_catching_up);
-                entry.recent.was_there = last.is_none();
+                self.stats.handovers_used += u64::from(!entry.is_catching_up);
+                entry.recent.has_preexisting_series = last.is_none();
                 entry.recent.layout = last.map(|last| last.layout.clone());
             }
-            self.limits.copies.restore(entry.state(), inherited_ms);
+            self.series_limits
+                .copies
+                .restore(entry.state(), inherited_ms);
         }
         let entry = &mut self.targets[index];
-        entry.is_catching_up &= begun.late_ms > interval_ms / ON_TIME_ONE_IN;
-        self.limits.claims.apply(entry);
-        let start = Start {
+        entry.is_catching_up &= begun.late_ms > interval_ms / ON_TIME_DIVISOR;
+        self.series_limits.claims.apply(entry);
+        let start = ScrapeStart {
             timestamp_ms: begun.timestamp_ms,
             monotonic_us: NonZeroU64::new(started_us).unwrap_or(NonZeroU64::MIN),
         };
         if let Some(previous) = entry.last_start.replace(start) {
             let since_us = start.monotonic_us.get() - previous.monotonic_us.get();
-            self.figures.intervals.record(interval_ms, since_us);
+            self.stats.intervals.record(interval_ms, since_us);
         }
         entry.running = Some(Box::new(RunningScrape {
             timestamp_ms: begun.timestamp_ms,
             started_us,
-            checking_us: self.checking_us,
+            body_check_us: self.body_check_us,
             reader: None,
-            claim: Claim::new(entry.usual_bytes),
+            claim: MemoryClaim::new(entry.usual_bytes),
             waits_for: None,
-            name: NameState::default(),
+            lookup: LookupState::default(),
             body_start: BodyStart::default(),
             replaced: Vec::new(),
         }));
-        if let Some(reason) = entry.trouble.forced_error.clone() {
-            let (cause, message) = (reason.cause, reason.message.to_string());
+        if let Some(reason) = entry.problems.forced_error.clone() {
+            let cause = reason.cause;
+            let message = reason.message.to_string();
             let error = FetchError::Body { cause, message };
             return self.finish(index, Err(error));
         }
-        let (target, now_ns) = (&entry.target, self.now.monotonic_ns);
-        if let Some(error) = self.account.eviction(target, entry.held_bytes, now_ns) {
+        let target = &entry.target;
+        let now_ns = self.now.monotonic_ns;
+        if let Some(error) = self
+            .memory_account
+            .eviction_error(target, entry.held_bytes, now_ns)
+        {
             return self.finish(index, Err(error));
         }
         let timeout_ms = entry.target.timeout_ms as i64;
@@ -301,22 +318,23 @@ impl Scrapes {
         let (Some(reader), claim) = (&mut running.reader, &mut running.claim) else {
             return Ok(bytes.len());
         };
-        let mut allows = |need| self.account.covers(claim, index, need);
+        let mut allows = |need| self.memory_account.allows(claim, index, need);
         // An invalid body is still read to its end. That keeps the connection usable, and tells a
         // parse error from a truncated response.
         let fed = reader.feed_within(bytes, last, &mut allows);
-        running.body_start.note_window(bytes, &fed);
-        let need = reader.need();
-        if !allows(need) || (last && !claim.settle()) {
+        running.body_start.record_window(bytes, &fed);
+        let need = reader.memory_need();
+        if !allows(need) || (last && !claim.commit()) {
             return Err(self.refusal(index));
         }
         if reader.is_check_due(need)
             && let Some(mut running) = entry.running.take()
         {
-            let (reader, began_us) = (running.reader.as_mut(), clock::monotonic_us());
+            let reader = running.reader.as_mut();
+            let began_us = clock::monotonic_us();
             let excess = reader.and_then(|reader| reader.check(&mut self.tables, entry.state()));
-            self.checking_us += clock::monotonic_us().saturating_sub(began_us);
-            let is_granted = excess != Some(Excess::Limit) || running.claim.settle();
+            self.body_check_us += clock::monotonic_us().saturating_sub(began_us);
+            let is_granted = excess != Some(AbortReason::Limit) || running.claim.commit();
             entry.running = Some(running);
             if !is_granted {
                 return Err(self.refusal(index));
@@ -333,13 +351,17 @@ impl Scrapes {
 
     fn refusal(&mut self, index: usize) -> FetchError {
         let entry = &self.targets[index];
-        let bytes = entry.running.as_ref().map_or(0, |one| one.claim.peak_bytes);
-        (self.account).refusal(&entry.target, bytes, self.now.monotonic_ns)
+        let bytes = entry
+            .running
+            .as_ref()
+            .map_or(0, |scrape| scrape.claim.peak_bytes);
+        self.memory_account
+            .refusal_error(&entry.target, bytes, self.now.monotonic_ns)
     }
 
     /// Fails the running scrapes whose claims were refused in favour of smaller ones.
     pub(crate) fn fail_refused(&mut self, fetcher: &mut Fetcher) {
-        for index in self.account.take_refused().unwrap_or_default() {
+        for index in self.memory_account.take_refused().unwrap_or_default() {
             if self.targets.get(index).is_some() {
                 let error = self.refusal(index);
                 fetcher.forget(index as u32);
@@ -348,11 +370,11 @@ impl Scrapes {
         }
     }
 
-    /// Fails the fetches whose timeout has passed, unless the poll has left responses unread. One
-    /// of those may have come in time, and its target must not be reported as down.
+    /// Fails the fetches whose timeout has passed, unless the poll has left responses unread. An
+    /// unread response may have come in time, and its target must not be reported as down.
     pub(crate) fn after_poll(&mut self, fetcher: &mut Fetcher) {
         let is_behind = fetcher.is_behind();
-        self.starts.note_poll(is_behind, self.monotonic_ms());
+        self.start_queue.record_poll(is_behind, self.monotonic_ms());
         if is_behind {
             return;
         }
@@ -360,7 +382,7 @@ impl Scrapes {
             let entry = self.targets.get(index);
             // A later scrape of the target would have a timer.
             if entry.is_some_and(|entry| entry.running.is_some() && entry.timer.is_none()) {
-                if let Some(left_ms) = self.time_owed_ms(fetcher, index) {
+                if let Some(left_ms) = self.timeout_extension_ms(fetcher, index) {
                     self.set_timer(index, self.now.unix_ns / 1_000_000 + left_ms as i64);
                     continue;
                 }
@@ -373,11 +395,11 @@ impl Scrapes {
 
     /// How much longer an overdue fetch may take because it has waited for others, or the shard has
     /// relabelled lines meanwhile. Otherwise each scrape of a large body would time out.
-    fn time_owed_ms(&self, fetcher: &Fetcher, index: usize) -> Option<u64> {
+    fn timeout_extension_ms(&self, fetcher: &Fetcher, index: usize) -> Option<u64> {
         let entry = &self.targets[index];
         let running = entry.running.as_ref()?;
         let checking_us = match running.reader {
-            Some(_) => self.checking_us - running.checking_us,
+            Some(_) => self.body_check_us - running.body_check_us,
             None => 0,
         };
         let own_us = checking_us + fetcher.waited_ns(index as u32) / 1_000;
@@ -386,7 +408,7 @@ impl Scrapes {
         (own_us > 0 && left_ms > 0).then_some(left_ms)
     }
 
-    /// Logs the outcome of a scrape and schedules the target's next one.
+    /// Appends the outcome of a scrape to the WAL and schedules the target's next one.
     pub(super) fn finish(&mut self, index: usize, result: Result<FetchStats, FetchError>) {
         let Some(entry) = self.targets.get_mut(index) else {
             return;
@@ -399,18 +421,21 @@ impl Scrapes {
             // A target that has gone is expected to fail, and is not reported as down.
             return;
         }
-        if let (Err(FetchError::Unauthorized { .. }), Some(client)) = (&result, &entry.link.client)
+        if let (Err(FetchError::Unauthorized { .. }), Some(client)) =
+            (&result, &entry.connection.client)
         {
-            client.borrow().note_refusal();
+            client.borrow().record_unauthorized();
         }
         // A scrape that ends while it waits for a lookup has tried no address.
-        if let (Err(_), Some(name), None) = (&result, &running.name.own, &running.name.awaited) {
+        if let (Err(_), Some(name), None) = (&result, &running.lookup.host, &running.lookup.awaited)
+        {
             let now_ms = self.now.monotonic_ns / 1_000_000;
-            self.names.cache.get(name, now_ms).expire(now_ms);
+            self.resolver.cache.get(name, now_ms).expire(now_ms);
         }
         let now_ms = clock::now_ms();
         let duration_us = match &result {
-            // To the fetcher, no time passes within one turn, even if the thread is preempted.
+            // The fetcher reads the clock once per iteration of the loop, so it measures no
+            // duration for a scrape that began and ended in the same one.
             Ok(stats) if stats.duration_ns >= 1_000 => stats.duration_ns / 1_000,
             _ => clock::monotonic_us().saturating_sub(running.started_us),
         };
@@ -427,29 +452,35 @@ impl Scrapes {
             body_bytes,
         };
         if let Ok(stats) = &result {
-            self.figures.scrape_duration.record(duration_us);
-            self.figures.wire_bytes += stats.wire_bytes;
-            self.figures.body_bytes += stats.body_bytes;
-            self.figures.connections_opened += u64::from(!stats.connection_reused);
+            self.stats.scrape_duration.record(duration_us);
+            self.stats.wire_bytes += stats.wire_bytes;
+            self.stats.body_bytes += stats.body_bytes;
+            self.stats.connections_opened += u64::from(!stats.connection_reused);
         }
-        let paid = self.limits.before(entry);
+        let accounted = self.series_limits.before_scrape(entry);
         if let Some(lines) = running.reader.as_deref().and_then(BodyReader::malformed) {
-            self.malformed.note(&entry.target, lines);
+            self.malformed.record(&entry.target, lines);
         }
         let (mut outcome, cause) = outcome(&mut self.tables, entry, running.reader, result, report);
-        self.limits
-            .after(entry, paid, &outcome, self.now.monotonic_ns);
-        if let Some(reason) = &running.name.dns_failure {
+        self.series_limits
+            .after_scrape(entry, accounted, &outcome, self.now.monotonic_ns);
+        if let Some(reason) = &running.lookup.dns_failure {
             let is_stored = entry.target.scrape_config.rules.is_stored();
-            error_text::add_dns_failure(&mut entry.trouble.last_error, reason, is_stored);
+            error_text::add_dns_failure(&mut entry.problems.last_error, reason, is_stored);
         }
-        let sizes = (running.claim.peak_bytes, body_bytes);
         let activity = &mut **entry;
-        let held = (&mut activity.held_bytes, &mut activity.usual_bytes);
-        if self.account.note(held, &outcome, cause, sizes) {
+        let must_free_series = self.memory_account.record_scrape(
+            &mut activity.held_bytes,
+            &mut activity.usual_bytes,
+            &outcome,
+            cause,
+            running.claim.peak_bytes,
+            body_bytes,
+        );
+        if must_free_series {
             entry.state().forget_lines();
         }
-        self.note_scrape(index, &outcome, body_bytes, running.body_start);
+        self.record_scrape(index, &outcome, body_bytes, running.body_start);
         let entry = &mut self.targets[index];
         entry.last_duration_s = duration_us as f64 / 1e6;
         let is_up = outcome.error.is_none();
@@ -457,44 +488,45 @@ impl Scrapes {
             Health::Up
         } else {
             self.failure_log
-                .add(&entry.target, &entry.trouble.last_error, now_ms);
+                .add(&entry.target, &entry.problems.last_error, now_ms);
             Health::Down
         };
         if let Some(zeros) = entry.state().zero_samples(&mut outcome) {
-            self.log_outcome(index, zeros, &[], now_ms);
+            self.append_outcome(index, zeros, &[], now_ms);
         }
-        *self.figures.scrapes.entry(cause).or_insert(0) += 1;
+        *self.stats.scrapes.entry(cause).or_insert(0) += 1;
         match outcome.error {
-            Some(ScrapeError::SampleLimit { .. }) => self.figures.exceeded_sample_limit += 1,
+            Some(ScrapeError::SampleLimit { .. }) => self.stats.exceeded_sample_limit += 1,
             Some(ScrapeError::Failed(Failure::BodySizeLimit { .. })) => {
-                self.figures.exceeded_body_limit += 1
+                self.stats.exceeded_body_limit += 1
             }
             _ => {}
         }
         if is_up {
             self.targets.record_cost(index, outcome.layout.len);
         }
-        self.log_outcome(index, outcome, &running.replaced, now_ms);
+        self.append_outcome(index, outcome, &running.replaced, now_ms);
         if is_removed {
             return;
         }
         let entry = &mut self.targets[index];
-        entry.rest();
+        entry.free_idle_state();
         // A scrape overruns only if its target is slow, and not because the shard is late.
-        let is_slow = duration_us / 1_000 >= entry.slots.interval_ms() && self.starts.is_empty();
+        let is_slow =
+            duration_us / 1_000 >= entry.slots.interval_ms() && self.start_queue.is_empty();
         if entry.is_catching_up || !is_slow {
             return self.schedule(index);
         }
         let until_ms = entry.lifecycle.until_ms();
         let finished = entry.progress.finish_before(&entry.slots, now_ms, until_ms);
-        self.figures.slots_missed_overrun += finished.overrun;
+        self.stats.slots_missed_overrun += finished.overrun;
         match finished.next {
             Some(next) => self.set_timer(index, next.at_ms),
             None => self.end_assignment(index),
         }
     }
 
-    fn log_outcome(
+    fn append_outcome(
         &mut self,
         index: usize,
         mut outcome: Outcome,
@@ -504,30 +536,31 @@ impl Scrapes {
         let entry = &mut self.targets[index];
         if !outcome.stale.is_empty() && entry.target.scrape_config.rules.options().no_stale_markers
         {
-            (outcome.stale, outcome.stats.stale_markers) = (Box::default(), 0);
+            outcome.stale = Box::default();
+            outcome.stats.stale_markers = 0;
             if outcome.values.is_empty() {
                 return;
             }
         }
-        let figures = &mut self.figures;
+        let all_stats = &mut self.stats;
         let stats = &outcome.stats;
-        figures.matched += u64::from(stats.matched);
-        figures.parsed += u64::from(stats.parsed);
-        figures.duplicates += u64::from(stats.duplicates);
-        figures.out_of_order += u64::from(stats.out_of_order);
-        figures.out_of_bounds += u64::from(stats.out_of_bounds);
-        figures.relabel_dropped += u64::from(
+        all_stats.matched += u64::from(stats.matched);
+        all_stats.parsed += u64::from(stats.parsed);
+        all_stats.duplicates += u64::from(stats.duplicates);
+        all_stats.out_of_order += u64::from(stats.out_of_order);
+        all_stats.out_of_bounds += u64::from(stats.out_of_bounds);
+        all_stats.relabel_dropped += u64::from(
             stats
                 .samples_scraped
                 .saturating_sub(stats.samples_post_relabel),
         );
-        figures.exemplars_dropped += u64::from(stats.exemplars_dropped);
-        figures.invalid_histograms += u64::from(stats.invalid_histograms);
-        figures.stale_markers += u64::from(stats.stale_markers);
+        all_stats.exemplars_dropped += u64::from(stats.exemplars_dropped);
+        all_stats.invalid_histograms += u64::from(stats.invalid_histograms);
+        all_stats.stale_markers += u64::from(stats.stale_markers);
         entry.series = outcome.layout.len;
-        figures.samples += u64::from(outcome.layout.len);
-        self.appended.note(&outcome);
-        figures.highest_timestamp_ms = figures.highest_timestamp_ms.max(outcome.timestamp_ms);
+        all_stats.samples += u64::from(outcome.layout.len);
+        self.appended.record(&outcome);
+        all_stats.highest_timestamp_ms = all_stats.highest_timestamp_ms.max(outcome.timestamp_ms);
         if let Some(admitted) = entry.state().admitted_mut() {
             admitted.add_to_failure(&mut outcome);
         }
@@ -540,11 +573,11 @@ impl Scrapes {
             stale: outcome.stale,
             sides: outcome.sides,
         };
-        let mut log = self.log.borrow_mut();
+        let mut wal = self.wal.borrow_mut();
         let target = || self.job_hashes.scraped(&entry.target, replaced);
-        let scrape = self.intake.decide(scrape, target, &mut log, now_ms);
-        let scrape = log.pool().share(scrape);
-        log.append(scrape, now_ms);
+        let scrape = self.intake.decide(scrape, target, &mut wal, now_ms);
+        let scrape = wal.pool().share(scrape);
+        wal.append(scrape, now_ms);
     }
 }
 
@@ -553,7 +586,7 @@ impl BodySink for Scrapes {
         if let Some(entry) = self.targets.get_mut(id as usize)
             && let Some(mut running) = entry.running.take()
         {
-            self.limits.before(entry);
+            self.series_limits.before_scrape(entry);
             let reader = BodyReader::begin(&mut self.tables, entry.state(), dialect);
             running.reader = Some(Box::new(reader));
             entry.running = Some(running);
@@ -573,7 +606,7 @@ impl BodySink for Scrapes {
     }
 
     fn error_body(&mut self, id: u32, bytes: &[u8]) {
-        self.note_error_body(id as usize, bytes);
+        self.record_error_body(id as usize, bytes);
     }
 
     fn need_address(&mut self, id: u32, host: &str, port: u16) {
@@ -586,7 +619,7 @@ impl BodySink for Scrapes {
 
     fn need_current_addresses(&mut self, id: u32) {
         let index = id as usize;
-        if let Some(name) = self.name_state(index).and_then(|state| state.own.clone()) {
+        if let Some(name) = self.name_state(index).and_then(|state| state.host.clone()) {
             self.wait_for_lookup(index, name);
         }
     }
@@ -617,7 +650,7 @@ fn outcome(
                 other => Failure::Other(other.to_string()),
             };
             let stored = is_stored.then(|| entry.target.url_parts());
-            entry.trouble.last_error = error_text::fetch_error(&error, stored.as_deref());
+            entry.problems.last_error = error_text::fetch_error(&error, stored.as_deref());
             return (fail(tables, entry.state(), failure, &report), error.cause());
         }
     };
@@ -633,12 +666,12 @@ fn outcome(
         Some(ScrapeError::Failed(_)) => "failed",
     };
     if let Some(error) = &outcome.error {
-        entry.trouble.last_error = error_text::scrape_error(error, is_stored);
-    } else if let Some(trouble) = entry.trouble.existing() {
+        entry.problems.last_error = error_text::scrape_error(error, is_stored);
+    } else if let Some(trouble) = entry.problems.existing() {
         trouble.last_error = String::new();
     }
     if is_cut {
-        entry.trouble.last_error += "; the rest of the body was not read";
+        entry.problems.last_error += "; the rest of the body was not read";
     }
     (outcome, cause)
 }

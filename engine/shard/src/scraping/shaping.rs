@@ -1,7 +1,7 @@
 //! Tells downsampling and aggregation about the shard's targets.
 
 use super::Scrapes;
-use crate::delivery::aggregating::Scraping;
+use crate::delivery::aggregating::ScrapeStatus;
 use ahash::AHashMap;
 use ringscrape_aggregation::{Intake, Scraped};
 use ringscrape_config::{ScrapeConfig, series_hash};
@@ -20,23 +20,25 @@ impl JobHashes {
         target.series_hash(self.0.entry(Arc::as_ptr(config)).or_insert_with(new).1)
     }
 
-    /// `replaced` is `RunningScrape::replaced`.
+    /// Describes a scraped target to aggregation. `replaced` has the versions of the target that
+    /// were replaced while the scrape ran.
     pub(super) fn scraped(
         &mut self,
         target: &CompactTarget,
         replaced: &[Arc<CompactTarget>],
     ) -> Scraped {
         let present = self.of(target);
-        // A scrape may have had the old URL and the new rules, so its series are those of neither.
+        // If the target changed during the scrape, the scrape may have used the old URL with the
+        // new rules. Mix the hashes, so that its series match neither version.
         let others = replaced
             .iter()
-            .map(|own| self.of(own))
-            .filter(|own| *own != present);
+            .map(|target| self.of(target))
+            .filter(|hash| *hash != present);
         Scraped {
-            settings: others.fold(present, |mixed, own| mixed.rotate_left(1) ^ own),
+            settings: others.fold(present, |mixed, hash| mixed.rotate_left(1) ^ hash),
             interval_ms: target.slots().interval_ms() as i64,
             timeout_ms: target.timeout_ms as i64,
-            is_replica: target.spot.replica.index > 0,
+            is_replica: target.placement_key.replica.index > 0,
             is_local: !target.scrape_config.is_clustered,
         }
     }
@@ -46,7 +48,7 @@ impl JobHashes {
     }
 }
 
-impl Scraping for Scrapes {
+impl ScrapeStatus for Scrapes {
     fn intake(&self) -> &Intake {
         &self.intake
     }
@@ -57,19 +59,21 @@ impl Scraping for Scrapes {
 
     fn running(&self) -> Vec<(u64, i64)> {
         let entries = self.targets.iter().map(|(_, entry)| entry);
-        let running = entries.filter_map(|it| {
-            let at_ms = it.running.as_ref().map(|own| own.timestamp_ms);
+        let running = entries.filter_map(|entry| {
+            let at_ms = entry.running.as_ref().map(|scrape| scrape.timestamp_ms);
             let owed_ms = || {
-                it.owed_ms(self.now.unix_ns / 1_000_000)
-                    .filter(|_| !it.lifecycle.is_removed())
+                entry
+                    .missed_slot_end_ms(self.now.unix_ns / 1_000_000)
+                    .filter(|_| !entry.lifecycle.is_removed())
             };
-            Some((it.target.key.0, at_ms.or_else(owed_ms)?))
+            Some((entry.target.key.0, at_ms.or_else(owed_ms)?))
         });
         running.collect()
     }
 
     fn is_replica(&self, key: u64) -> bool {
-        (self.targets.find(key))
-            .is_some_and(|index| self.targets[index].target.spot.replica.index > 0)
+        self.targets
+            .find(key)
+            .is_some_and(|index| self.targets[index].target.placement_key.replica.index > 0)
     }
 }

@@ -22,7 +22,7 @@ pub(super) struct StartQueue {
     /// Since when every poll has left responses unread.
     unread_since_ms: Option<u64>,
     late_starts_left: usize,
-    /// When the wait last cost a target a slot.
+    /// When waiting in this queue last made a target miss a scrape.
     skipped_ms: Option<u64>,
 }
 
@@ -71,13 +71,14 @@ impl StartQueue {
     }
 
     /// Records whether a poll of the sockets has left responses unread.
-    pub(super) fn note_poll(&mut self, is_behind: bool, now_ms: u64) {
+    pub(super) fn record_poll(&mut self, is_behind: bool, now_ms: u64) {
         self.unread_since_ms = is_behind.then(|| self.unread_since_ms.unwrap_or(now_ms));
     }
 
     /// Records that a target has missed a slot. Returns whether that begins a shortage of CPU. If
-    /// the queue was empty within the interval, the process stood still or the clock has jumped.
-    pub(super) fn note_missed(&mut self, interval_ms: u64, now_ms: u64) -> bool {
+    /// the queue was empty within the last interval, CPU was not the cause: the process was paused
+    /// or the clock has jumped.
+    pub(super) fn record_missed(&mut self, interval_ms: u64, now_ms: u64) -> bool {
         if now_ms.saturating_sub(self.emptied_ms) < interval_ms {
             return false;
         }
@@ -110,17 +111,17 @@ mod tests {
     #[test]
     fn scrapes_that_are_on_time_start_together_even_while_a_body_is_read() {
         let mut queue = queue_of(1_000);
-        queue.note_poll(true, 0);
+        queue.record_poll(true, 0);
         assert_eq!(turn(&mut queue, ON_TIME_MS, ON_TIME_MS).len(), 1_000);
     }
 
     #[test]
     fn nothing_starts_while_responses_stay_unread() {
         let mut queue = queue_of(40);
-        queue.note_poll(true, 0);
-        queue.note_poll(true, ON_TIME_MS);
+        queue.record_poll(true, 0);
+        queue.record_poll(true, ON_TIME_MS);
         assert_eq!(turn(&mut queue, ON_TIME_MS + 1, 0), [0; 0]);
-        queue.note_poll(false, ON_TIME_MS + 1);
+        queue.record_poll(false, ON_TIME_MS + 1);
         assert_eq!(turn(&mut queue, ON_TIME_MS + 2, 2).len(), 40);
     }
 
@@ -128,9 +129,9 @@ mod tests {
     fn a_few_late_scrapes_start_in_order_after_each_poll_that_has_read_all() {
         let mut queue = queue_of(40);
         assert_eq!(turn(&mut queue, 0, 500), Vec::from_iter(0..16));
-        queue.note_poll(true, 0);
+        queue.record_poll(true, 0);
         assert_eq!(turn(&mut queue, 1, 500), [0; 0]);
-        queue.note_poll(false, 1);
+        queue.record_poll(false, 1);
         queue.push(99, true);
         let expected = Vec::from_iter([99].into_iter().chain(16..31));
         assert_eq!(turn(&mut queue, 2, 500), expected);
@@ -150,11 +151,11 @@ mod tests {
         let mut queue = StartQueue::default();
         queue.begin_turn(50_000);
         queue.push(0, false);
-        assert!(!queue.note_missed(10_000, 50_000), "after a standstill");
+        assert!(!queue.record_missed(10_000, 50_000), "after a standstill");
         assert!(!queue.is_short_of_cpu(50_000));
         queue.begin_turn(60_000);
-        assert!(queue.note_missed(10_000, 60_000));
-        assert!(!queue.note_missed(10_000, 70_000), "the same shortage");
+        assert!(queue.record_missed(10_000, 60_000));
+        assert!(!queue.record_missed(10_000, 70_000), "the same shortage");
         assert!(queue.is_short_of_cpu(70_000 + SHORTAGE_MS - 1));
         assert!(!queue.is_short_of_cpu(70_000 + SHORTAGE_MS));
     }

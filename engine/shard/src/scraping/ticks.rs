@@ -15,14 +15,14 @@ const FLOW_TICK_MS: u64 = 1;
 const FLOW_BYTES_MIN: u64 = 32 << 10;
 /// While no response arrives, the poll interval doubles from `TICK_MS` up to this.
 const TICK_MS_MAX: u64 = 32;
-/// If the next scrapes are due within this time, work that can wait is put off until then, which
+/// If the next scrapes are due within this time, work that can wait is delayed until then, which
 /// saves a wake-up.
 const COALESCE_MS: u64 = 50;
 const SLEEP_MS_MAX: u64 = 1_000;
 
-/// What the sockets have done lately.
+/// Recent activity on the sockets, which decides how often they are polled.
 #[derive(Default)]
-pub(crate) struct Ticks {
+pub(crate) struct PollPacer {
     /// The current interval at which responses are polled, if it is above `TICK_MS`.
     tick_ms: u64,
     /// Until this time responses are polled every `TICK_MS`.
@@ -32,9 +32,10 @@ pub(crate) struct Ticks {
     flow_bytes: u64,
 }
 
-impl Ticks {
-    /// Compares the fetcher with what it had when the loop's iteration began.
-    pub(crate) fn note(&mut self, fetcher: &Fetcher, in_flight: usize, activity: u64) {
+impl PollPacer {
+    /// Records the fetcher's progress. `in_flight` and `activity` are its values from the start of
+    /// the loop's iteration.
+    pub(crate) fn record_activity(&mut self, fetcher: &Fetcher, in_flight: usize, activity: u64) {
         if fetcher.in_flight() < in_flight {
             self.tick_ms = TICK_MS;
         }

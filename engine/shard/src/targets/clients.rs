@@ -29,18 +29,20 @@ pub(crate) type Client = Rc<RefCell<ClientState>>;
 
 pub(crate) struct ClientState {
     key: ClientKey,
-    answer: Option<AccessAnswer>,
-    answered_ms: u64,
+    response: Option<AccessAnswer>,
+    responded_ms: u64,
     /// When the pending refresh request was sent to the control thread, if there is one.
-    asked_ms: Option<u64>,
+    requested_ms: Option<u64>,
     /// Indexes of the targets whose scrapes wait for the credentials to be refreshed.
     waiting: Vec<usize>,
 }
 
 impl ClientState {
-    /// Lets the next refresh fetch a new token, because a target has answered 401.
-    pub(crate) fn note_refusal(&self) {
-        self.answer.iter().for_each(|it| it.source.note_refusal());
+    /// Lets the next refresh fetch a new token, because a target has responded with 401.
+    pub(crate) fn record_unauthorized(&self) {
+        self.response
+            .iter()
+            .for_each(|response| response.source.note_unauthorized());
     }
 }
 
@@ -78,9 +80,9 @@ impl Clients {
     fn with_key(&mut self, key: ClientKey) -> Client {
         let state = ClientState {
             key: key.clone(),
-            answer: None,
-            answered_ms: 0,
-            asked_ms: None,
+            response: None,
+            responded_ms: 0,
+            requested_ms: None,
             waiting: Vec::new(),
         };
         self.by_key
@@ -97,13 +99,13 @@ impl Clients {
         now_ms: u64,
     ) -> Option<Result<Arc<Access>, String>> {
         let state = &mut *client.borrow_mut();
-        let age_ms = match &state.answer {
+        let age_ms = match &state.response {
             None => u64::MAX,
-            Some(answer) if answer.is_final => 0,
-            Some(_) => now_ms.saturating_sub(state.answered_ms),
+            Some(response) if response.is_final => 0,
+            Some(_) => now_ms.saturating_sub(state.responded_ms),
         };
-        if age_ms >= REFRESH_MS && state.asked_ms.is_none() {
-            state.asked_ms = Some(now_ms);
+        if age_ms >= REFRESH_MS && state.requested_ms.is_none() {
+            state.requested_ms = Some(now_ms);
             self.pending.push_back(state.key.clone());
             self.deadlines
                 .push_back((now_ms + WAIT_MS_MAX, client.clone()));
@@ -113,10 +115,10 @@ impl Clients {
             !matches!(state.key.config.auth, Some(Auth::OAuth2(_))) || age_ms < TOKEN_REUSE_MS;
         let is_overdue = may_reuse
             && state
-                .asked_ms
+                .requested_ms
                 .is_some_and(|at_ms| now_ms >= at_ms + WAIT_MS_MAX);
-        match &state.answer {
-            Some(answer) if age_ms < STALE_MS || is_overdue => Some(answer.access.clone()),
+        match &state.response {
+            Some(response) if age_ms < STALE_MS || is_overdue => Some(response.access.clone()),
             _ => {
                 if state.waiting.len() == state.waiting.capacity() {
                     // A target is added again if its scrape timed out while waiting, so remove
@@ -131,21 +133,23 @@ impl Clients {
         }
     }
 
-    pub(crate) fn answered(&mut self, mut answer: AccessAnswer, now_ms: u64) {
-        let Some(client) = self.by_key.get(&answer.key) else {
+    pub(crate) fn store_response(&mut self, mut response: AccessAnswer, now_ms: u64) {
+        let Some(client) = self.by_key.get(&response.key) else {
             return;
         };
         let mut state = client.borrow_mut();
         if let Some(known) = state
-            .answer
+            .response
             .take()
-            .filter(|known| known.access == answer.access)
+            .filter(|known| known.access == response.access)
         {
             // Keep the existing `Arc` of the unchanged credentials, because a new one would make
             // every target rebuild its HTTP request.
-            answer.access = known.access;
+            response.access = known.access;
         }
-        (state.answer, state.answered_ms, state.asked_ms) = (Some(answer), now_ms, None);
+        state.response = Some(response);
+        state.responded_ms = now_ms;
+        state.requested_ms = None;
         self.woken.extend(std::mem::take(&mut state.waiting));
     }
 
@@ -160,7 +164,7 @@ impl Clients {
     /// credentials.
     pub(crate) fn take_woken(&mut self, now_ms: u64) -> Vec<usize> {
         let is_over = |(at_ms, client): &mut (u64, Client)| {
-            now_ms >= *at_ms || client.borrow().asked_ms.is_none()
+            now_ms >= *at_ms || client.borrow().requested_ms.is_none()
         };
         while let Some((_, client)) = self.deadlines.pop_front_if(is_over) {
             self.woken.append(&mut client.borrow_mut().waiting);
@@ -186,14 +190,14 @@ mod tests {
     use ringscrape_client::credentials::Credentials;
 
     #[test]
-    fn scrapes_wait_for_the_first_answer_and_briefly_when_the_last_is_stale() {
+    fn scrapes_wait_for_the_first_response_and_briefly_when_the_last_is_stale() {
         let key = ClientKey {
             config: Arc::default(),
             networks: None,
             needs_tls: false,
         };
         let access = Err("missing".to_owned());
-        let answer = |is_final| AccessAnswer {
+        let response = |is_final| AccessAnswer {
             key: key.clone(),
             access: access.clone(),
             is_final,
@@ -203,19 +207,19 @@ mod tests {
         let client = clients.with_key(key.clone());
         assert!(clients.access(&client, 1, 0).is_none());
         assert!(clients.access(&client, 2, 5_000).is_none());
-        clients.answered(answer(false), 5_000);
+        clients.store_response(response(false), 5_000);
         assert_eq!(clients.take_woken(5_000), [1, 2]);
         for (now_ms, pending) in [(5_999, 1), (6_000, 2), (6_001, 2)] {
             assert_eq!(clients.access(&client, 1, now_ms), Some(access.clone()));
             assert_eq!(clients.pending.len(), pending);
         }
-        clients.answered(answer(false), 6_002);
+        clients.store_response(response(false), 6_002);
         assert!(clients.take_woken(6_002).is_empty());
         assert!(clients.access(&client, 1, 20_000).is_none());
         assert!(clients.take_woken(20_199).is_empty());
         assert_eq!(clients.take_woken(20_200), [1]);
         assert!(clients.access(&client, 1, 20_200).is_some());
-        clients.answered(answer(true), 21_000);
+        clients.store_response(response(true), 21_000);
         clients.pending.clear();
         assert!(clients.access(&client, 1, 99_000).is_some() && !clients.is_busy());
         drop(client);

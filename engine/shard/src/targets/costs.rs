@@ -103,7 +103,8 @@ impl Costs {
             samples_per_s: 0.0,
         };
         let mut jobs: Vec<JobCost> = self.jobs.iter().map(of_job).collect();
-        let (mut targets, mut sum_of_logs) = (0u64, 0.0f64);
+        let mut targets = 0u64;
+        let mut sum_of_logs = 0.0f64;
         for cost in self.costs.iter().filter(|cost| cost.samples_per_s > 0.0) {
             let job = &mut jobs[cost.job as usize];
             job.targets += 1;

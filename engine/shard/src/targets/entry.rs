@@ -1,12 +1,12 @@
 //! What a shard keeps of one target: its schedule, its lifecycle and the state of its scrapes.
 
 use super::clients::Client;
-use super::parts::{Link, OnDemand, Trouble};
-use super::recent::{BodyStart, Recent};
+use super::parts::{ConnectionSettings, OnDemand, Problems};
+use super::recent::{BodyStart, RecentScrapes};
 use super::schedule::{SlotProgress, Timer};
 use crate::interface::status::{Health, TargetMetadata, TargetStatus};
 use crate::interface::{CompactAssignment, HostPort, Until};
-use crate::memory::budget::Claim;
+use crate::memory::budget::MemoryClaim;
 use ringscrape_cluster::slot::Slots;
 use ringscrape_fetch::Phase;
 use ringscrape_scrape::TargetState;
@@ -16,11 +16,12 @@ use std::num::NonZeroU64;
 use std::ops::{Deref, DerefMut};
 use std::sync::{Arc, LazyLock};
 
-/// A target with fewer series and a longer interval than these keeps nothing between its scrapes
-/// that can be built again from its labels and URL. That would be a third of its memory.
-const SMALL_SERIES: u32 = 100;
-const FREQUENT_MS: u64 = 10_000;
-/// How long after its end a slot is still made up, which bounds the error of its timestamp.
+/// A target with fewer series and a longer interval than these frees, between its scrapes,
+/// everything that can be rebuilt from its labels and URL. That saves a third of its memory.
+const SMALL_TARGET_SERIES: u32 = 100;
+const SMALL_TARGET_INTERVAL_MS: u64 = 10_000;
+/// For how long after a slot has ended its scrape may still be made up. This bounds the error of
+/// the scrape's timestamp.
 const MAKE_UP_MS_MAX: i64 = 5_000;
 
 /// One target of the shard. It dereferences to its [`Activity`], which is allocated when it is
@@ -35,8 +36,9 @@ pub(crate) struct TargetEntry {
     pub(crate) lifecycle: Lifecycle,
     /// Whether a scrape came due while scraping was paused.
     pub(crate) was_paused: bool,
-    /// Whether a change of shards may have delayed its scrapes. Until one begins on time, a scrape
-    /// that reaches into the next slot does not cancel that, and a slot that has ended is made up.
+    /// Whether a change of the shard count may have delayed the target's scrapes. Until one starts
+    /// on time, a scrape that runs into the next slot does not cancel that slot, and a slot that
+    /// has already ended is made up.
     pub(crate) is_catching_up: bool,
     /// The target's timer: the timeout of its running scrape, or else the time of its next scrape,
     /// handover or removal. `None` while a due scrape waits to start, or scraping is paused.
@@ -44,39 +46,40 @@ pub(crate) struct TargetEntry {
     activity: Option<Box<Activity>>,
 }
 
-/// What most targets need only from their first scrape on.
+/// The state that most targets need only from their first scrape on.
 pub(crate) struct Activity {
     /// The state kept between scrapes. It is created on first use.
     state: Option<TargetState>,
-    /// The target's id in the log, while `state` lacks the target's labels.
-    resting_id: Option<wal::Id>,
-    pub(crate) link: OnDemand<Link>,
-    pub(crate) trouble: OnDemand<Trouble>,
+    /// The target's id in the WAL, kept here while the target's labels are freed from `state`.
+    freed_target_id: Option<wal::Id>,
+    pub(crate) connection: OnDemand<ConnectionSettings>,
+    pub(crate) problems: OnDemand<Problems>,
     pub(crate) running: Option<Box<RunningScrape>>,
     pub(crate) health: Health,
-    pub(crate) last_start: Option<Start>,
+    pub(crate) last_start: Option<ScrapeStart>,
     pub(crate) last_duration_s: f64,
     /// The number of series in the last scrape, including automatic ones such as `up`.
     pub(crate) series: u32,
     /// The size of the last body and its series, by which the memory budget ranks targets.
     pub(crate) held_bytes: u64,
-    /// A scrape that needs no more memory than this is the last to fail for lack of it.
+    /// The memory that the target's scrapes usually need. A scrape within this amount is the last
+    /// to fail when memory is short.
     pub(crate) usual_bytes: u64,
-    pub(crate) recent: Recent,
+    pub(crate) recent: RecentScrapes,
 }
 
 /// When a scrape began.
 #[derive(Debug, Clone, Copy)]
-pub(crate) struct Start {
+pub(crate) struct ScrapeStart {
     pub(crate) timestamp_ms: i64,
     pub(crate) monotonic_us: NonZeroU64,
 }
 
 const NO_ACTIVITY: Activity = Activity {
     state: None,
-    resting_id: None,
-    link: OnDemand::NONE,
-    trouble: OnDemand::NONE,
+    freed_target_id: None,
+    connection: OnDemand::NONE,
+    problems: OnDemand::NONE,
     running: None,
     health: Health::Unknown,
     last_start: None,
@@ -84,7 +87,7 @@ const NO_ACTIVITY: Activity = Activity {
     series: 0,
     held_bytes: 0,
     usual_bytes: 0,
-    recent: Recent::NONE,
+    recent: RecentScrapes::NONE,
 };
 
 impl Deref for TargetEntry {
@@ -169,48 +172,49 @@ impl Lifecycle {
     }
 }
 
-/// A scrape that has started and is not yet logged.
+/// A scrape that has started and has not been appended to the WAL yet.
 pub(crate) struct RunningScrape {
     /// The timestamp of the scrape's samples.
     pub(crate) timestamp_ms: i64,
     /// When the scrape started, on the monotonic clock.
     pub(crate) started_us: u64,
-    /// `Scrapes::checking_us` at that time.
-    pub(crate) checking_us: u64,
+    /// The value of `Scrapes::body_check_us` when the scrape started.
+    pub(crate) body_check_us: u64,
     /// Reads the body. Set when the response head arrives. Boxed, because it is large and thousands
     /// of scrapes may be waiting for theirs.
     pub(crate) reader: Option<Box<ringscrape_scrape::BodyReader>>,
     /// The memory that `reader` may use.
-    pub(crate) claim: Claim,
+    pub(crate) claim: MemoryClaim,
     /// Set while the fetch cannot start for lack of credentials.
     pub(crate) waits_for: Option<Phase>,
-    pub(crate) name: NameState,
+    pub(crate) lookup: LookupState,
     pub(crate) body_start: BodyStart,
-    /// The versions of the target that have been replaced while it runs.
+    /// The versions of the target that were replaced while the scrape was running.
     pub(crate) replaced: Vec<Arc<CompactTarget>>,
 }
 
 /// What a running scrape needs if it connects to a host name.
 #[derive(Default)]
-pub(crate) struct NameState {
-    /// The name that the fetch began with. The target's may change while it runs.
-    pub(crate) own: Option<HostPort>,
+pub(crate) struct LookupState {
+    /// The host name that the fetch began with. The target's host may change while the fetch runs.
+    pub(crate) host: Option<HostPort>,
     /// The name whose lookup the fetch waits for.
     pub(crate) awaited: Option<HostPort>,
     /// Why the fetch uses addresses whose TTL has passed, if DNS is the cause.
     pub(crate) dns_failure: Option<Arc<str>>,
     /// Whether the target's timer is set to check the fetch's progress, and not to its timeout.
     pub(crate) is_check_due: bool,
-    /// How many addresses the name has, and how often one was given up because it did not answer.
+    /// How many addresses the name has, and how often one was given up because it did not respond.
     pub(crate) addresses: usize,
-    pub(crate) given_up: usize,
+    pub(crate) attempts_timed_out: usize,
 }
 
 impl TargetEntry {
-    /// The last millisecond of the next slot, if a change of shards has let that slot end
-    /// unscraped. After a pause or a crash, another node may have scraped it.
-    pub(crate) fn owed_ms(&self, now_ms: i64) -> Option<i64> {
-        if !self.is_catching_up || self.was_paused || self.trouble.owner_crashed_ms.is_some() {
+    /// The last millisecond of the next slot, if that slot has ended unscraped because of a change
+    /// of the shard count, and is to be made up. `None` after a pause or a crash, when another node
+    /// may have scraped it.
+    pub(crate) fn missed_slot_end_ms(&self, now_ms: i64) -> Option<i64> {
+        if !self.is_catching_up || self.was_paused || self.problems.owner_crashed_ms.is_some() {
             return None;
         }
         let next = self.progress.next(&self.slots, now_ms - MAKE_UP_MS_MAX);
@@ -237,27 +241,28 @@ impl TargetEntry {
 
     /// Applies all of an assignment but the target's scrape times.
     pub(crate) fn assign(&mut self, assignment: CompactAssignment, client: Option<Client>) {
-        let (own, forced_error) = (assignment.slots, assignment.forced_error);
+        let own = assignment.slots;
+        let forced_error = assignment.forced_error;
         if self.state.is_some() {
             self.state().set_rules(assignment.target.rules());
             if assignment.target.attributes() != self.target.attributes() {
-                self.state().replace_target(logged(&assignment.target));
+                self.state().replace_target(wal_target(&assignment.target));
             }
         }
-        if self.is_active() {
-            self.link = OnDemand::NONE;
+        if self.has_activity() {
+            self.connection = OnDemand::NONE;
         }
         if client.is_some() {
-            self.link.client = client;
+            self.connection.client = client;
         }
-        if forced_error.is_some() || self.trouble.forced_error.is_some() {
-            self.trouble.forced_error = forced_error.map(Box::new);
+        if forced_error.is_some() || self.problems.forced_error.is_some() {
+            self.problems.forced_error = forced_error.map(Box::new);
         }
         if own.after_crash {
-            self.trouble.owner_crashed_ms = Some(own.from_ms);
+            self.problems.owner_crashed_ms = Some(own.from_ms);
         }
         let before = std::mem::replace(&mut self.target, assignment.target);
-        if self.is_active()
+        if self.has_activity()
             && let Some(running) = &mut self.running
         {
             running.replaced.push(before);
@@ -267,8 +272,8 @@ impl TargetEntry {
         self.lifecycle = Lifecycle::assigned_until(own.until);
     }
 
-    /// Whether the target's `Activity` has been written.
-    pub(crate) fn is_active(&self) -> bool {
+    /// Whether the target's `Activity` has been allocated.
+    pub(crate) fn has_activity(&self) -> bool {
         self.activity.is_some()
     }
 
@@ -286,10 +291,11 @@ impl TargetEntry {
 
     pub(crate) fn state(&mut self) -> &mut TargetState {
         let activity = self.activity.get_or_insert_with(|| Box::new(NO_ACTIVITY));
-        let (key, labels) = (self.target.key.0, &self.target.labels);
-        let fresh = || TargetState::new(logged(&self.target), self.target.rules());
+        let key = self.target.key.0;
+        let labels = &self.target.labels;
+        let fresh = || TargetState::new(wal_target(&self.target), self.target.rules());
         let state = activity.state.get_or_insert_with(fresh);
-        if let Some(id) = activity.resting_id.take() {
+        if let Some(id) = activity.freed_target_id.take() {
             let labels = labels.to_pairs();
             state.replace_target(Arc::new(wal::Target { id, key, labels }));
         }
@@ -297,22 +303,24 @@ impl TargetEntry {
     }
 
     /// Frees what the target does not need until its next scrape.
-    pub(crate) fn rest(&mut self) {
-        static NOBODY: LazyLock<Arc<wal::Target>> =
+    pub(crate) fn free_idle_state(&mut self) {
+        static PLACEHOLDER: LazyLock<Arc<wal::Target>> =
             LazyLock::new(|| wal::Target::new(0, Box::default()));
-        let is_small = self.series < SMALL_SERIES && self.slots.interval_ms() > FREQUENT_MS;
-        // Attributes take too long to work out for each scrape.
-        let is_small = is_small && !self.target.scrape_config.rules.settings().logs_attributes;
+        let is_small = self.series < SMALL_TARGET_SERIES
+            && self.slots.interval_ms() > SMALL_TARGET_INTERVAL_MS;
+        // A target that stores attributes keeps its labels, because rebuilding the attributes for
+        // each scrape would take too long.
+        let is_small = is_small && !self.target.scrape_config.rules.settings().stores_attributes;
         let activity = &mut **self;
-        activity.trouble.free_if_empty();
+        activity.problems.free_if_empty();
         let Some(state) = &mut activity.state else {
             return;
         };
         state.free_unused();
-        if is_small && activity.resting_id.is_none() {
-            activity.resting_id = Some(state.replace_target(NOBODY.clone()).id);
-            if activity.link.client.is_none() {
-                activity.link = OnDemand::NONE;
+        if is_small && activity.freed_target_id.is_none() {
+            activity.freed_target_id = Some(state.replace_target(PLACEHOLDER.clone()).id);
+            if activity.connection.client.is_none() {
+                activity.connection = OnDemand::NONE;
             }
         }
     }
@@ -322,8 +330,9 @@ impl TargetEntry {
         self.state.as_ref()
     }
 
-    /// The series that have a place, if the target has a limit and has been scraped.
-    pub(crate) fn admitted(&self) -> Option<&ringscrape_scrape::admission::Admitted> {
+    /// The series that the target's series limit has admitted, if it has a limit and has been
+    /// scraped.
+    pub(crate) fn admitted(&self) -> Option<&ringscrape_scrape::admission::AdmissionState> {
         self.known_state()?.admitted()
     }
 
@@ -347,15 +356,15 @@ impl TargetEntry {
         (!self.lifecycle.is_removed()).then(|| TargetStatus {
             target: Arc::new(self.target.to_target()),
             health: self.health,
-            last_error: self.trouble.last_error.clone(),
+            last_error: self.problems.last_error.clone(),
             last_scrape_ms: self.last_scrape_ms(),
             last_duration_s: self.last_duration_s,
         })
     }
 }
 
-/// The target as the WAL has it.
-fn logged(target: &CompactTarget) -> Arc<wal::Target> {
+/// The target as stored in the WAL.
+fn wal_target(target: &CompactTarget) -> Arc<wal::Target> {
     let mut labels = target.labels.to_pairs().into_vec();
     for (name, value) in target.attributes() {
         let name = format!("{}{name}", wal::Target::ATTRIBUTE_PREFIX);

@@ -14,7 +14,9 @@ use crate::interface::{CompactAssignment, CostReport};
 use ahash::AHashMap;
 use clients::Clients;
 use costs::Costs;
-pub(crate) use entry::{Departure, Lifecycle, NameState, RunningScrape, Start, TargetEntry};
+pub(crate) use entry::{
+    Departure, Lifecycle, LookupState, RunningScrape, ScrapeStart, TargetEntry,
+};
 use hashbrown::HashTable;
 pub(crate) use parts::Host;
 use ringscrape_cluster::fitness::TargetHealth;
@@ -26,9 +28,10 @@ use std::ops::{Index, IndexMut};
 use std::sync::{Arc, Weak};
 
 /// The table is shrunk only after more than this many removals; fewer would free too little memory.
-const SHRUNK_MIN: usize = 100;
+const SHRINK_AFTER_REMOVALS: usize = 100;
 
-/// The `Weak` keeps another job's configuration from getting the same address.
+/// A job's request settings. The `Weak` keeps another job's configuration from getting the same
+/// address, which is part of the cache key.
 type JobSettings = (Weak<ScrapeConfig>, Arc<RequestSettings>);
 
 /// All targets of one shard.
@@ -100,7 +103,7 @@ impl Targets {
     /// Gives a target a client with its job's TLS settings, and wakes its scrape.
     pub(crate) fn use_tls(&mut self, index: usize) {
         let entry = &mut self.slab[index];
-        entry.link.client = self.clients.of(&entry.target, true);
+        entry.connection.client = self.clients.of(&entry.target, true);
         self.clients.woken.push(index);
     }
 
@@ -113,7 +116,8 @@ impl Targets {
 
     /// Whether this node, and no other, scrapes the target with this key now.
     pub(crate) fn is_scraped_here(&self, key: u64, now_ms: i64) -> bool {
-        (self.find(key)).is_some_and(|index| self.slab[index].is_scraped_here(now_ms))
+        self.find(key)
+            .is_some_and(|index| self.slab[index].is_scraped_here(now_ms))
     }
 
     /// The index of a target with this placement key (the hash that decides a target's owner).
@@ -121,15 +125,16 @@ impl Targets {
         let known = self.by_placement_key.get(&placement_key).copied();
         let has_place = |index: &usize| {
             let entry = self.slab.get(*index);
-            entry.is_some_and(|entry| entry.target.spot.key.0 == placement_key)
+            entry.is_some_and(|entry| entry.target.placement_key.key.0 == placement_key)
         };
         known.or_else(|| self.find(placement_key)).filter(has_place)
     }
 
     fn index_placement_key(&mut self, index: usize) {
         let target = &self.slab[index].target;
-        if target.spot.key != target.key {
-            self.by_placement_key.insert(target.spot.key.0, index);
+        if target.placement_key.key != target.key {
+            self.by_placement_key
+                .insert(target.placement_key.key.0, index);
         }
     }
 
@@ -166,15 +171,18 @@ impl Targets {
             return None;
         };
         let queued = &end.replacement.as_ref()?.slots;
-        let is_followed =
-            (queued.until.as_ref()).is_some_and(|one| one.at_ms == next.slots.from_ms);
+        let is_followed = queued
+            .until
+            .as_ref()
+            .is_some_and(|until| until.at_ms == next.slots.from_ms);
         (queued.from_ms <= now_ms || (end.until.at_ms <= now_ms && is_followed)).then_some(index)
     }
 
     /// Applies a new assignment to a target. If its scheduled scrape times change, the new schedule
     /// starts at `now_ms`.
     pub(crate) fn replace(&mut self, index: usize, assignment: CompactAssignment, now_ms: i64) {
-        let (target, own) = (&assignment.target, &assignment.slots);
+        let target = &assignment.target;
+        let own = &assignment.slots;
         let entry = &mut self.slab[index];
         let slots = target.slots();
         let rescheduled = entry.slots != slots;
@@ -210,7 +218,8 @@ impl Targets {
             self.index_keys(2 * self.slab.len());
         }
         let index = self.slab.insert(TargetEntry::new(assignment, client));
-        (self.by_key).insert_unique(hash, index as u32, hash_at(&self.slab, &self.hasher));
+        self.by_key
+            .insert_unique(hash, index as u32, hash_at(&self.slab, &self.hasher));
         self.index_placement_key(index);
         index
     }
@@ -231,23 +240,28 @@ impl Targets {
         self.removed += 1;
         self.costs.forget(index);
         let hash = self.hasher.hash_one(entry.target.key.0);
-        if let Ok(found) = self.by_key.find_entry(hash, |one| *one as usize == index) {
+        if let Ok(found) = self
+            .by_key
+            .find_entry(hash, |other| *other as usize == index)
+        {
             found.remove();
         }
-        if self.by_placement_key.get(&entry.target.spot.key.0) == Some(&index) {
-            self.by_placement_key.remove(&entry.target.spot.key.0);
+        if self.by_placement_key.get(&entry.target.placement_key.key.0) == Some(&index) {
+            self.by_placement_key
+                .remove(&entry.target.placement_key.key.0);
         }
     }
 
     /// Frees the clients and request settings that no target uses.
     pub(crate) fn sweep(&mut self) {
         self.clients.sweep();
-        (self.settings).retain(|_, (_, settings)| Arc::strong_count(settings) > 1);
+        self.settings
+            .retain(|_, (_, settings)| Arc::strong_count(settings) > 1);
     }
 
     /// Shrinks the table if many targets were removed, and returns whether it did.
     pub(crate) fn shrink_if_sparse(&mut self) -> bool {
-        let shrunk = self.removed > SHRUNK_MIN && self.removed > self.slab.len() / 8;
+        let shrunk = self.removed > SHRINK_AFTER_REMOVALS && self.removed > self.slab.len() / 8;
         if shrunk {
             self.removed = 0;
             self.slab.shrink_to_fit();
@@ -315,7 +329,7 @@ impl Targets {
 
     /// An estimate of the table's memory.
     pub(crate) fn memory_bytes(&self) -> usize {
-        let active = self.slab.iter().filter(|(_, entry)| entry.is_active());
+        let active = self.slab.iter().filter(|(_, entry)| entry.has_activity());
         self.slab.capacity() * size_of::<TargetEntry>()
             + active.count() * size_of::<entry::Activity>()
             + self.by_key.capacity() * size_of::<u32>()
@@ -325,10 +339,11 @@ impl Targets {
     pub(crate) fn request(&mut self, index: usize) -> Result<Arc<FetchRequest>, String> {
         let entry = &mut self.slab[index];
         let target = &entry.target;
-        if let Some(request) = &entry.link.request {
+        if let Some(request) = &entry.connection.request {
             return Ok(request.clone());
         }
-        let (job, timeout_ms) = (&target.scrape_config, target.timeout_ms);
+        let job = &target.scrape_config;
+        let timeout_ms = target.timeout_ms;
         let known = self.settings.entry((Arc::as_ptr(job), timeout_ms));
         let (_, settings) = known.or_insert_with(|| {
             let settings = RequestSettings::new(&job.rules, timeout_ms);
@@ -337,7 +352,7 @@ impl Targets {
         let url = target.url_parts();
         let made = FetchRequest::new(&url.authority, &url.path_and_query, settings.clone());
         let made = Arc::new(made.map_err(|error| error.to_string())?);
-        entry.link.request = Some(made.clone());
+        entry.connection.request = Some(made.clone());
         Ok(made)
     }
 }

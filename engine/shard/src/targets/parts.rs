@@ -1,4 +1,5 @@
-//! The parts of a target's state that many targets lack. Each takes memory only once it is written.
+//! Defines the parts of a target's state that many targets do not need. Each takes memory only once
+//! it is written.
 
 use super::clients::Client;
 use crate::interface::{Addresses, ForcedError, HostPort};
@@ -9,7 +10,7 @@ use std::sync::Arc;
 
 /// How a target is reached. `request` and `host` are built on first use.
 #[derive(Default)]
-pub(crate) struct Link {
+pub(crate) struct ConnectionSettings {
     /// The HTTP client (credentials, TLS, proxy); `None` for plain HTTP without such settings.
     pub(crate) client: Option<Client>,
     pub(crate) request: Option<Arc<FetchRequest>>,
@@ -39,7 +40,7 @@ impl Host {
 
 /// What is wrong with a target.
 #[derive(Default)]
-pub(crate) struct Trouble {
+pub(crate) struct Problems {
     pub(crate) forced_error: Option<Box<ForcedError>>,
     /// When a crashed previous owner was last known to be alive. Cleared at the first scrape.
     pub(crate) owner_crashed_ms: Option<i64>,
@@ -47,11 +48,11 @@ pub(crate) struct Trouble {
 }
 
 /// A part that can be left out while it is empty.
-pub(crate) trait Part: Default + 'static {
+pub(crate) trait OptionalPart: Default + 'static {
     const EMPTY: &'static Self;
 }
 
-impl Part for Link {
+impl OptionalPart for ConnectionSettings {
     const EMPTY: &'static Self = &Self {
         client: None,
         request: None,
@@ -59,7 +60,7 @@ impl Part for Link {
     };
 }
 
-impl Part for Trouble {
+impl OptionalPart for Problems {
     const EMPTY: &'static Self = &Self {
         forced_error: None,
         owner_crashed_ms: None,
@@ -70,7 +71,7 @@ impl Part for Trouble {
 /// Reads as an empty `T` until it is written.
 pub(crate) struct OnDemand<T>(Option<Box<T>>);
 
-impl<T: Part> OnDemand<T> {
+impl<T: OptionalPart> OnDemand<T> {
     pub(super) const NONE: Self = Self(None);
 
     /// The part, unless it is known to be empty.
@@ -79,17 +80,17 @@ impl<T: Part> OnDemand<T> {
     }
 }
 
-impl OnDemand<Trouble> {
+impl OnDemand<Problems> {
     pub(super) fn free_if_empty(&mut self) {
-        self.0.take_if(|one| {
-            one.forced_error.is_none()
-                && one.owner_crashed_ms.is_none()
-                && one.last_error.is_empty()
+        self.0.take_if(|trouble| {
+            trouble.forced_error.is_none()
+                && trouble.owner_crashed_ms.is_none()
+                && trouble.last_error.is_empty()
         });
     }
 }
 
-impl<T: Part> Deref for OnDemand<T> {
+impl<T: OptionalPart> Deref for OnDemand<T> {
     type Target = T;
 
     fn deref(&self) -> &T {
@@ -97,7 +98,7 @@ impl<T: Part> Deref for OnDemand<T> {
     }
 }
 
-impl<T: Part> DerefMut for OnDemand<T> {
+impl<T: OptionalPart> DerefMut for OnDemand<T> {
     fn deref_mut(&mut self) -> &mut T {
         self.0.get_or_insert_default()
     }

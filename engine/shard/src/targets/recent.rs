@@ -6,33 +6,33 @@ use serde::{Deserialize, Serialize};
 use std::io::Read;
 use std::sync::Arc;
 
-/// How many scrapes before the last one are remembered with their figures.
-const EARLIER: usize = 3;
+/// How many scrapes before the last one are remembered with their stats.
+const EARLIER_SCRAPES: usize = 3;
 /// How much of the body of a failed scrape is kept, and for how many targets of a shard.
 const BODY_BYTES_MAX: usize = 1 << 10;
 const BODIES_MAX: usize = 1_024;
 /// A rounded number keeps this many binary digits after its first.
-const DIGITS: u32 = 11;
+const MANTISSA_BITS: u32 = 11;
 
-/// The figures of one scrape.
+/// The stats of one scrape.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
-pub struct ScrapeFigures {
+pub struct ScrapeStats {
     /// The sample lines of the body.
     pub samples: u32,
-    /// The series that were logged, including the automatic ones.
+    /// The series that were written to the WAL, including the automatic ones.
     pub series: u32,
     /// The size of the uncompressed body.
     pub bytes: u32,
     /// How long the scrape took.
     pub duration_s: f64,
-    /// Whether the figures are rounded down, by less than 0.1 %. None below 4,096 is.
+    /// Whether the stats are rounded down, by less than 0.1 %. Values below 4,096 are exact.
     pub is_rounded: bool,
 }
 
 /// A target's last scrapes.
 #[derive(Debug, Default)]
-pub(crate) struct Recent {
+pub(crate) struct RecentScrapes {
     /// The series of the last scrape, which may be the previous owner's.
     pub(crate) layout: Option<Arc<Layout>>,
     pub(crate) samples: u32,
@@ -41,14 +41,14 @@ pub(crate) struct Recent {
     failures: u32,
     /// How many bits of `failures` are used.
     count: u8,
-    /// Whether the series of the next successful scrape are not growth, because they were there
-    /// before this shard began to scrape the target.
-    pub(crate) was_there: bool,
+    /// Whether the series of the next successful scrape existed before this shard began to scrape
+    /// the target, and so do not count as growth.
+    pub(crate) has_preexisting_series: bool,
     /// Samples, series, bytes and microseconds, rounded. The newest scrape comes first.
-    earlier: [[u16; 4]; EARLIER],
+    earlier: [[u16; 4]; EARLIER_SCRAPES],
 }
 
-impl Recent {
+impl RecentScrapes {
     /// Before the first scrape.
     pub(crate) const NONE: Self = Self {
         layout: None,
@@ -56,21 +56,24 @@ impl Recent {
         bytes: 0,
         failures: 0,
         count: 0,
-        was_there: false,
-        earlier: [[0; 4]; EARLIER],
+        has_preexisting_series: false,
+        earlier: [[0; 4]; EARLIER_SCRAPES],
     };
 
-    /// Adds a scrape, and returns the series of the one before, which took `before_s`.
+    /// Adds a scrape, and returns the series of the previous scrape, which took `before_s`.
     pub(crate) fn push(
         &mut self,
         layout: &Arc<Layout>,
-        (samples, bytes, is_up): (u32, u64, bool),
+        samples: u32,
+        bytes: u64,
+        is_up: bool,
         before_s: f64,
     ) -> Option<Arc<Layout>> {
-        self.earlier.copy_within(..EARLIER - 1, 1);
+        self.earlier.copy_within(..EARLIER_SCRAPES - 1, 1);
         let micros = (before_s * 1e6) as u32;
         self.earlier[0] = [self.samples, self.series(), self.bytes, micros].map(round);
-        (self.samples, self.bytes) = (samples, u32::try_from(bytes).unwrap_or(u32::MAX));
+        self.samples = samples;
+        self.bytes = u32::try_from(bytes).unwrap_or(u32::MAX);
         self.failures = self.failures << 1 | u32::from(!is_up);
         self.count = (self.count + 1).min(u32::BITS as u8);
         self.layout.replace(layout.clone())
@@ -95,9 +98,9 @@ impl Recent {
         Vec::from_iter((0..self.count).map(|age| self.failures >> age & 1 == 0))
     }
 
-    /// The last scrapes, the newest first. That one took `duration_s`.
-    pub(crate) fn figures(&self, duration_s: f64) -> Vec<ScrapeFigures> {
-        let last = ScrapeFigures {
+    /// The stats of the last scrapes, the newest first. `duration_s` is the duration of the newest.
+    pub(crate) fn stats(&self, duration_s: f64) -> Vec<ScrapeStats> {
+        let last = ScrapeStats {
             samples: self.samples,
             series: self.series(),
             bytes: self.bytes,
@@ -106,7 +109,7 @@ impl Recent {
         };
         let earlier = self.earlier.iter().map(|rounded| {
             let [samples, series, bytes, micros] = rounded.map(unround);
-            ScrapeFigures {
+            ScrapeStats {
                 samples,
                 series,
                 bytes,
@@ -119,36 +122,37 @@ impl Recent {
     }
 }
 
-/// A number as a float of 16 bits.
+/// Rounds a number down to a 16-bit floating-point format.
 fn round(number: u32) -> u16 {
-    let shift = (u32::BITS - number.leading_zeros()).saturating_sub(DIGITS + 1);
-    ((shift << DIGITS) + (number >> shift)) as u16
+    let shift = (u32::BITS - number.leading_zeros()).saturating_sub(MANTISSA_BITS + 1);
+    ((shift << MANTISSA_BITS) + (number >> shift)) as u16
 }
 
 fn unround(rounded: u16) -> u32 {
-    let shift = (u32::from(rounded) >> DIGITS).saturating_sub(1);
-    (u32::from(rounded) - (shift << DIGITS)) << shift
+    let shift = (u32::from(rounded) >> MANTISSA_BITS).saturating_sub(1);
+    (u32::from(rounded) - (shift << MANTISSA_BITS)) << shift
 }
 
 /// Collects the start of a body while it arrives, if it is known to fail the scrape.
 #[derive(Debug, Default)]
 pub(crate) struct BodyStart {
     bytes: Vec<u8>,
-    is_past: bool,
+    is_past_start: bool,
 }
 
 impl BodyStart {
     pub(crate) fn push(&mut self, bytes: &[u8]) {
-        let room = BODY_BYTES_MAX - self.bytes.len();
-        self.bytes.extend(&bytes[..bytes.len().min(room)]);
+        let capacity = BODY_BYTES_MAX - self.bytes.len();
+        self.bytes.extend(&bytes[..bytes.len().min(capacity)]);
     }
 
-    /// Takes a window that the parser has read, with the number of bytes that it has consumed.
-    pub(crate) fn note_window<E>(&mut self, window: &[u8], fed: &Result<usize, E>) {
-        if fed.is_err() && !self.is_past {
+    /// Keeps the start of `window` if the parser has failed in the first bytes of the body. `fed`
+    /// is the parser's result: the number of bytes consumed, or an error.
+    pub(crate) fn record_window<E>(&mut self, window: &[u8], fed: &Result<usize, E>) {
+        if fed.is_err() && !self.is_past_start {
             self.push(window);
         }
-        self.is_past |= !matches!(fed, Ok(0));
+        self.is_past_start |= !matches!(fed, Ok(0));
     }
 }
 
@@ -157,7 +161,7 @@ impl BodyStart {
 pub(crate) struct ErrorBodies(AHashMap<u64, Vec<u8>>);
 
 impl ErrorBodies {
-    /// Replaces what is kept of a target.
+    /// Replaces the stored error body of a target.
     pub(crate) fn set(&mut self, key: u64, start: Option<BodyStart>) {
         if !self.0.is_empty() {
             self.0.remove(&key);
@@ -207,17 +211,18 @@ mod tests {
 
     #[test]
     fn the_last_scrapes_take_four_dozen_bytes() {
-        assert_eq!(size_of::<Recent>(), 48);
-        let (mut recent, layout) = (Recent::default(), Layout::new(Box::default()));
-        assert!(recent.figures(0.0).is_empty() && !recent.is_up());
+        assert_eq!(size_of::<RecentScrapes>(), 48);
+        let mut recent = RecentScrapes::default();
+        let layout = Layout::new(Box::default());
+        assert!(recent.stats(0.0).is_empty() && !recent.is_up());
         for number in 1..=40 {
-            recent.push(&layout, (number, 5_000_001, number != 39), 0.002);
+            recent.push(&layout, number, 5_000_001, number != 39, 0.002);
         }
-        let figures = recent.figures(0.5);
-        let seen = figures.iter().map(|one| (one.samples, one.duration_s));
+        let stats = recent.stats(0.5);
+        let seen = stats.iter().map(|stats| (stats.samples, stats.duration_s));
         let expected = [(40, 0.5), (39, 0.002), (38, 0.002), (37, 0.002)];
         assert_eq!(Vec::from_iter(seen), expected);
-        assert_eq!(figures[0].bytes, 5_000_001);
+        assert_eq!(stats[0].bytes, 5_000_001);
         assert_eq!(recent.results().len(), 32);
         assert_eq!(recent.results()[..3], [true, false, true]);
     }
@@ -227,7 +232,8 @@ mod tests {
         let text: String = (0..9_000).map(|line| format!("line {line}\n")).collect();
         let mut encoder = flate2::write::GzEncoder::new(Vec::new(), flate2::Compression::fast());
         encoder.write_all(text.as_bytes()).unwrap();
-        let (mut start, mut bodies) = (BodyStart::default(), ErrorBodies::default());
+        let mut start = BodyStart::default();
+        let mut bodies = ErrorBodies::default();
         encoder
             .finish()
             .unwrap()

@@ -1,21 +1,22 @@
-//! Stores and sends the logs that `Custody` has adopted from nodes that stop with a backlog.
+//! Stores and sends the WALs that this node has adopted, which means taken over from nodes that
+//! stopped with a backlog.
 //!
-//! An adopted log is a storage directory of its own. It includes the cursors, and the list of
-//! samples held back until earlier owners have sent theirs. Nodes that hold back newer samples
-//! until this log is sent ask this node instead of the original one, so samples stay in order.
+//! An adopted WAL is a storage directory of its own. It includes the cursors and the fences, which
+//! hold samples back until earlier owners have sent theirs. Nodes that wait for this WAL to be sent
+//! ask this node instead of the original node, so samples stay in order.
 
 use super::custodian::Custodian;
-use super::log_files::{self, AdoptedDir, on_disk, orphans};
-use super::relay::Links;
-use crate::control::endpoints::log_sender::{LogFigures, LogSender};
+use super::relay::ReceiverLinks;
+use super::wal_files::{self, AdoptedDir, orphaned_endpoints, run_blocking_io};
+use crate::control::endpoints::wal_sender::{WalSender, WalStats};
 use crate::control::shards::Shards;
-use crate::options::{Options, RunError};
+use crate::options::{EngineOptions, RunError};
 use crate::task;
 use bytes::Bytes;
-use ringscrape_config::{Destination, Endpoint};
-use ringscrape_custody::{Manifest, STOPPING, segment_bytes};
-use ringscrape_metrics::EndpointFigures;
-use ringscrape_model::routing::split_backlog;
+use ringscrape_config::{Destination, EndpointConfig};
+use ringscrape_custody::{REFUSAL_STOPPING, WalManifest, segment_bytes};
+use ringscrape_metrics::EndpointStats;
+use ringscrape_model::routing::split_backlog_number;
 use ringscrape_shard::internal::{Mailbox, Shared};
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -25,48 +26,48 @@ use std::time::{Duration, Instant};
 use tokio::sync::{oneshot, watch};
 use tracing::{error, info, warn};
 
-/// How often the node's own log is measured, if it shares a size limit with adopted ones.
-const MEASURE_PAUSE: Duration = Duration::from_secs(2);
+/// How often the node's own WAL is measured, if it shares a size limit with adopted ones.
+const MEASURE_INTERVAL: Duration = Duration::from_secs(2);
 
-/// The logs that this node has taken over (adopted) from stopping nodes, to send them on their
+/// The WALs that this node has taken over (adopted) from stopping nodes, to send them on their
 /// behalf.
 #[derive(Clone)]
-pub(in crate::control) struct Adopted {
+pub(in crate::control) struct AdoptedWals {
     pub(super) dir: AdoptedDir,
     pub(in crate::control) custodian: Custodian,
     /// `None` without a cluster.
-    links: Option<Links>,
+    links: Option<ReceiverLinks>,
     shared: Shared,
     storage_path: PathBuf,
-    endpoints: watch::Sender<Vec<Arc<Endpoint>>>,
-    table: Arc<Mutex<Table>>,
+    endpoints: watch::Sender<Vec<Arc<EndpointConfig>>>,
+    state: Arc<Mutex<AdoptedState>>,
 }
 
 #[derive(Default)]
-struct Table {
+struct AdoptedState {
     has_endpoints: bool,
-    /// The limits of retention; 0 is none.
+    /// The retention limits for size and age; 0 means no limit.
     bytes_max: u64,
     age_ms_max: u64,
-    /// What the node's own log has left of `bytes_max`, and when.
-    room: Option<(u64, Instant)>,
-    logs: BTreeMap<String, Log>,
-    /// The final counters of logs that are completely sent, kept so that the metrics do not fall.
-    finished: LogFigures,
+    /// How much of `bytes_max` the node's own WAL leaves free, and when that was measured.
+    capacity: Option<(u64, Instant)>,
+    wals: BTreeMap<String, AdoptedWal>,
+    /// The final counters of WALs that are completely sent, kept so that the metrics do not fall.
+    finished_stats: WalStats,
 }
 
-struct Log {
-    figures: LogFigures,
+struct AdoptedWal {
+    stats: WalStats,
     shards: Vec<Mailbox>,
     /// Closes when sending has stopped.
     stopped: Option<oneshot::Receiver<()>>,
 }
 
-impl Adopted {
+impl AdoptedWals {
     pub(super) fn new(
         storage_path: &Path,
         custodian: Custodian,
-        links: Option<Links>,
+        links: Option<ReceiverLinks>,
         shared: Shared,
     ) -> Self {
         Self {
@@ -76,37 +77,38 @@ impl Adopted {
             shared,
             storage_path: storage_path.to_owned(),
             endpoints: watch::Sender::default(),
-            table: Arc::default(),
+            state: Arc::default(),
         }
     }
 
-    /// For a process without a cluster: sends the logs that earlier runs have adopted, if there are
+    /// For a process without a cluster: sends the WALs that earlier runs have adopted, if there are
     /// any, and makes new samples wait for them. Call it before the shards get their endpoints.
-    pub(in crate::control) async fn resume_alone(
-        options: &Options,
+    pub(in crate::control) async fn resume_standalone(
+        options: &EngineOptions,
         shards: &Shards,
     ) -> Option<Self> {
         let path = &options.storage_path;
         let found = AdoptedDir::new(path).recover();
         found.first()?;
-        let ids = Vec::from_iter(found.iter().flatten().map(|one| one.log.as_str()));
-        let custodian = Custodian::alone(path, shards.len(), &ids);
+        let ids = Vec::from_iter(found.iter().flatten().map(|manifest| manifest.log.as_str()));
+        let custodian = Custodian::standalone(path, shards.len(), &ids);
         custodian.start(shards.mailboxes()).await;
         let this = Self::new(path, custodian, None, shards.shared().clone());
         this.resume(options).await;
-        (this.custodian).with(|custody, now| custody.follow_adopted(now));
-        this.custodian.reach_shards(None).await;
+        this.custodian
+            .with(|custody, now| custody.wait_for_adopted_wals(now));
+        this.custodian.flush_to_shards(None).await;
         Some(this)
     }
 
-    fn table(&self) -> MutexGuard<'_, Table> {
-        self.table.lock().unwrap_or_else(PoisonError::into_inner)
+    fn state(&self) -> MutexGuard<'_, AdoptedState> {
+        self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Goes on sending the logs that an earlier run adopted.
-    pub(super) async fn resume(&self, options: &Options) {
-        self.table().bytes_max = options.retention_bytes_max;
-        self.table().age_ms_max = options.retention_age_ms_max;
+    /// Resumes sending the WALs that an earlier run adopted.
+    pub(super) async fn resume(&self, options: &EngineOptions) {
+        self.state().bytes_max = options.retention_bytes_max;
+        self.state().age_ms_max = options.retention_age_ms_max;
         for manifest in self.dir.recover() {
             let started = match manifest {
                 Ok(manifest) => self.start(manifest).await,
@@ -121,115 +123,137 @@ impl Adopted {
         }
     }
 
-    pub(in crate::control) fn set_endpoints(&self, endpoints: &[Arc<Endpoint>]) {
-        (self.custodian).with(|custody, _| custody.set_endpoints(endpoints));
+    pub(in crate::control) fn set_endpoints(&self, endpoints: &[Arc<EndpointConfig>]) {
+        self.custodian
+            .with(|custody, _| custody.set_endpoints(endpoints));
         self.endpoints.send_replace(endpoints.to_vec());
-        self.table().has_endpoints = true;
+        self.state().has_endpoints = true;
     }
 
     fn is_adopting(&self) -> bool {
         self.custodian.with(|custody, _| custody.is_adopting())
     }
 
-    /// The bytes that retention leaves for adopted logs. `None` if there is no limit, or if the
-    /// node's own log cannot be measured.
-    async fn room(&self) -> Option<u64> {
-        let bytes_max = Some(self.table().bytes_max).filter(|max| *max > 0)?;
-        if let Some((room, _)) = (self.table().room).filter(|it| it.1.elapsed() < MEASURE_PAUSE) {
-            return Some(room);
+    /// The bytes that retention leaves for adopted WALs. `None` if there is no limit, or if the
+    /// node's own WAL cannot be measured.
+    async fn capacity_bytes(&self) -> Option<u64> {
+        let bytes_max = Some(self.state().bytes_max).filter(|max| *max > 0)?;
+        if let Some((capacity, _)) = self
+            .state()
+            .capacity
+            .filter(|(_, measured_at)| measured_at.elapsed() < MEASURE_INTERVAL)
+        {
+            return Some(capacity);
         }
         let path = self.storage_path.clone();
-        let files = on_disk(move || log_files::list(&path)).await.ok()?;
-        let room = bytes_max.saturating_sub(segment_bytes(&files));
-        self.table().room = Some((room, Instant::now()));
-        Some(room)
+        let files = run_blocking_io(move || wal_files::list(&path)).await.ok()?;
+        let capacity = bytes_max.saturating_sub(segment_bytes(&files));
+        self.state().capacity = Some((capacity, Instant::now()));
+        Some(capacity)
     }
 
-    /// Prepares to receive a log that another node offers. See `Custody::consider`.
-    pub(super) async fn offer(&self, log: Manifest, may_keep: bool) -> Result<Vec<String>, String> {
-        // Each log needs threads and queues of its own.
-        if self.shared.budget.target_room_bytes() == 0 {
+    /// Prepares to receive a WAL that another node offers. With `may_keep`, the WAL is accepted
+    /// even if this node has no matching endpoint for some of its backlogs. Returns those
+    /// endpoints, whose backlogs are stored but not sent.
+    pub(super) async fn accept_offer(
+        &self,
+        wal: WalManifest,
+        may_keep: bool,
+    ) -> Result<Vec<String>, String> {
+        // Each WAL needs threads and queues of its own.
+        if self.shared.budget.target_free_bytes() == 0 {
             return Err("it is short of memory".to_owned());
         }
-        let (id, room) = (log.log.clone(), self.room().await.unwrap_or(u64::MAX));
-        let kept = (self.custodian).with(|it, now| it.consider(log, may_keep, room, now))?;
-        let (manifest, dir) = (self.incoming(&id)?, self.dir.clone());
-        let prepared = on_disk(move || dir.prepare(&manifest)).await;
-        prepared.inspect_err(|_| self.custodian.remove_log(&id))?;
+        let id = wal.log.clone();
+        let capacity = self.capacity_bytes().await.unwrap_or(u64::MAX);
+        let kept = self
+            .custodian
+            .with(|custody, now| custody.accept_offer(wal, may_keep, capacity, now))?;
+        let manifest = self.incoming_manifest(&id)?;
+        let dir = self.dir.clone();
+        let prepared = run_blocking_io(move || dir.prepare(&manifest)).await;
+        prepared.inspect_err(|_| self.custodian.remove_wal(&id))?;
         Ok(kept)
     }
 
-    fn incoming(&self, log: &str) -> Result<Arc<Manifest>, &'static str> {
-        self.custodian.with(|it, now| it.receiving(log, now))
+    fn incoming_manifest(&self, wal: &str) -> Result<Arc<WalManifest>, &'static str> {
+        self.custodian
+            .with(|custody, now| custody.continue_receiving(wal, now))
     }
 
-    /// Stores a chunk of an incoming log. `at` is the file's index in the manifest and the offset
-    /// in that file.
-    pub(super) async fn store(
+    /// Stores a chunk of an incoming WAL. `file` is the file's index in the manifest.
+    pub(super) async fn store_part(
         &self,
-        log: &str,
-        at: (usize, u64),
+        wal: &str,
+        file: usize,
+        offset: u64,
         part: Bytes,
     ) -> Result<(), String> {
-        let (manifest, dir) = (self.incoming(log)?, self.dir.clone());
-        on_disk(move || dir.write_part(&manifest, at, &part)).await
+        let manifest = self.incoming_manifest(wal)?;
+        let dir = self.dir.clone();
+        run_blocking_io(move || dir.write_part(&manifest, file, offset, &part)).await
     }
 
-    /// Takes over a completely received log. From now on the node that sent it may delete its copy.
-    pub(super) async fn commit(&self, log: &str) -> Result<(), String> {
-        let (manifest, dir) = (self.incoming(log)?, self.dir.clone());
+    /// Takes over a completely received WAL. From now on the node that sent it may delete its copy.
+    pub(super) async fn commit(&self, wal: &str) -> Result<(), String> {
+        let manifest = self.incoming_manifest(wal)?;
+        let dir = self.dir.clone();
         let complete = manifest.clone();
-        on_disk(move || dir.commit(&complete)).await?;
-        let started = self.start(Manifest::clone(&manifest)).await;
-        // If this node began to stop meanwhile, nobody may pass the log on. Refuse it, or it would
-        // stay on a disk that is thrown away.
+        run_blocking_io(move || dir.commit(&complete)).await?;
+        let started = self.start(WalManifest::clone(&manifest)).await;
+        // If this node has begun to stop meanwhile, it may be too late to pass the WAL on to
+        // another node. Refuse it, or it would stay on a disk that is thrown away.
         if started.is_err() || !self.is_adopting() {
-            self.table().logs.remove(log);
-            self.custodian.remove_log(log);
-            started.inspect_err(|_| drop(self.dir.delete(log)))?;
-            return Err(STOPPING.to_owned());
+            self.state().wals.remove(wal);
+            self.custodian.remove_wal(wal);
+            started.inspect_err(|_| drop(self.dir.delete(wal)))?;
+            return Err(REFUSAL_STOPPING.to_owned());
         }
         info!(
             node = manifest.origin,
-            log, "adopted the unsent WAL of a stopping node"
+            wal, "adopted the unsent WAL of a stopping node"
         );
         Ok(())
     }
 
-    /// Takes a log into custody, even if it cannot be opened, and starts to send it.
-    async fn start(&self, mut manifest: Manifest) -> Result<(), String> {
+    /// Registers an adopted WAL with `Custody`, even if it cannot be opened, and starts to send it.
+    async fn start(&self, mut manifest: WalManifest) -> Result<(), String> {
         let path = self.dir.path_of(&manifest.log);
-        // The manifest's list is outdated once an endpoint has taken one over.
+        // Find the orphans (backlogs of removed endpoints) again. The manifest's list is outdated
+        // once another endpoint has taken over such a backlog.
         let dir = path.clone();
-        let counting = on_disk(move || {
-            manifest.orphans = orphans(&dir, &manifest);
+        let counting = run_blocking_io(move || {
+            manifest.orphans = orphaned_endpoints(&dir, &manifest);
             Ok(manifest)
         });
         let manifest = counting.await?;
-        let age_ms_max = self.table().age_ms_max;
-        let sender = LogSender::open(&path, &self.shared, age_ms_max);
+        let age_ms_max = self.state().age_ms_max;
+        let sender = WalSender::open(&path, &self.shared, age_ms_max);
         let (stops, stopped) = oneshot::channel();
-        let shards = sender.as_ref().ok().map(|one| one.shards.mailboxes());
-        let log = Log {
-            figures: LogFigures::default(),
+        let shards = sender.as_ref().ok().map(|sender| sender.shards.mailboxes());
+        let wal = AdoptedWal {
+            stats: WalStats::default(),
             shards: shards.clone().unwrap_or_default(),
             stopped: Some(stopped),
         };
-        self.table().logs.insert(manifest.log.clone(), log);
+        self.state().wals.insert(manifest.log.clone(), wal);
         self.custodian.adopt(manifest.clone(), shards).await;
         let mut sender = sender.map_err(|error| error.to_string())?;
         if let Some(links) = self.links.clone() {
             let own = self.endpoints.subscribe();
-            sender.endpoints.prepare_with(move |endpoint, poster| {
-                // The rules that a log carries do not change the way to the receiver.
-                let (own, name) = (own.borrow(), &endpoint.identity);
-                let is_same = |it: &&Arc<Endpoint>| {
-                    split_backlog(&it.identity).0 == split_backlog(name).0
+            sender.endpoints.set_poster_hook(move |endpoint, poster| {
+                // Use the link of this node's matching endpoint, even if the WAL carries other
+                // relabelling rules. Those do not affect how the receiver is reached.
+                let own = own.borrow();
+                let name = &endpoint.identity;
+                let is_same = |other_endpoint: &&Arc<EndpointConfig>| {
+                    split_backlog_number(&other_endpoint.identity).0 == split_backlog_number(name).0
                         && !Destination::is_stored_identity(name)
-                        && (&it.url, &it.headers) == (&endpoint.url, &endpoint.headers)
-                        && it.http_client == endpoint.http_client
+                        && (&other_endpoint.url, &other_endpoint.headers)
+                            == (&endpoint.url, &endpoint.headers)
+                        && other_endpoint.http_client == endpoint.http_client
                 };
-                links.share(
+                links.attach_adopted(
                     own.iter().find(is_same).map_or(endpoint, Arc::as_ref),
                     poster,
                 );
@@ -237,14 +261,16 @@ impl Adopted {
         }
         let this = self.clone();
         task::spawn(async move {
-            let (node, log) = (&manifest.origin, &manifest.log);
-            let is_sent = this.send(&mut sender, log).await;
+            let node = &manifest.origin;
+            let wal = &manifest.log;
+            let is_sent = this.send(&mut sender, wal).await;
             match (is_sent, sender.stop().await) {
-                // Shards that a slow disk keeps from stopping have only their cursors left to save.
-                (Ok(true), figures) => this.finish(&manifest, figures.ok()).await,
+                // The WAL counts as sent even if a slow disk keeps its shards from stopping,
+                // because they have only their cursors left to save.
+                (Ok(true), stats) => this.finish(&manifest, stats.ok()).await,
                 (Ok(false), Ok(_)) => {}
                 (Err(error), _) | (_, Err(error)) => {
-                    error!(node, log, %error, "cannot send an adopted WAL; it stays on disk");
+                    error!(node, wal, %error, "cannot send an adopted WAL; it stays on disk");
                 }
             }
             drop::<oneshot::Sender<()>>(stops);
@@ -252,116 +278,143 @@ impl Adopted {
         Ok(())
     }
 
-    /// Returns true once the log is sent, and false if this node stops first.
-    async fn send(&self, sender: &mut LogSender, id: &str) -> Result<bool, RunError> {
+    /// Returns true once the WAL is sent, and false if this node stops first.
+    async fn send(&self, sender: &mut WalSender, id: &str) -> Result<bool, RunError> {
         let mut endpoints = self.endpoints.subscribe();
         endpoints.mark_changed();
         while self.is_adopting() {
-            if !self.table().has_endpoints {
+            if !self.state().has_endpoints {
                 sender.poll().await?;
                 continue;
             } else if endpoints.has_changed().unwrap_or(false) {
                 endpoints.mark_unchanged();
-                let senders = self.custodian.with(|it, now| it.senders(id, now));
+                let senders = self
+                    .custodian
+                    .with(|custody, now| custody.sending_endpoints(id, now));
                 sender.connect(&senders).await?;
             }
-            let Some(figures) = sender.poll().await? else {
+            let Some(stats) = sender.poll().await? else {
                 continue;
             };
-            let (has_backlog, bytes) = (figures.has_backlog(), figures.bytes);
-            if let Some(log) = self.table().logs.get_mut(id) {
-                log.figures = figures;
+            let has_backlog = stats.has_backlog();
+            let bytes = stats.bytes;
+            if let Some(wal) = self.state().wals.get_mut(id) {
+                wal.stats = stats;
             }
-            self.share_size(&self.table());
-            if (self.custodian).with(|it, now| it.note_sending(id, has_backlog, bytes, now)) {
+            self.publish_size(&self.state());
+            if self
+                .custodian
+                .with(|custody, now| custody.record_adopted_stats(id, has_backlog, bytes, now))
+            {
                 return Ok(true);
-            } else if let Some(room) = self.room().await {
-                let room = self.custodian.with(|it, _| it.room_for(id, room));
-                sender.limit(room).await;
+            } else if let Some(capacity) = self.capacity_bytes().await {
+                let capacity = self
+                    .custodian
+                    .with(|custody, _| custody.capacity_for(id, capacity));
+                sender.set_size_limit(capacity).await;
             }
         }
         Ok(false)
     }
 
-    fn share_size(&self, table: &Table) {
-        let bytes = table.logs.values().map(|log| log.figures.bytes).sum();
+    fn publish_size(&self, table: &AdoptedState) {
+        let bytes = table.wals.values().map(|wal| wal.stats.bytes).sum();
         self.shared.adopted_bytes.store(bytes, Relaxed);
     }
 
-    async fn finish(&self, manifest: &Manifest, last: Option<LogFigures>) {
-        let (node, log) = (&manifest.origin, &manifest.log);
+    async fn finish(&self, manifest: &WalManifest, last: Option<WalStats>) {
+        let node = &manifest.origin;
+        let wal = &manifest.log;
         let samples: u64 = {
-            let mut table = self.table();
-            let polled = table.logs.remove(log).map(|log| log.figures);
-            self.share_size(&table);
-            let figures = last.or(polled).unwrap_or_default();
-            let samples = (figures.endpoints.iter().map(|one| one.stats.samples_sent)).sum();
-            table.finished.add_closed(figures);
+            let mut table = self.state();
+            let polled = table.wals.remove(wal).map(|wal| wal.stats);
+            self.publish_size(&table);
+            let stats = last.or(polled).unwrap_or_default();
+            let samples = stats
+                .endpoints
+                .iter()
+                .map(|endpoint| endpoint.stats.samples_sent)
+                .sum();
+            table.finished_stats.add_finished(stats);
             samples
         };
-        let (dir, name) = (self.dir.clone(), log.clone());
-        if let Err(error) = on_disk(move || dir.delete(&name)).await {
+        let dir = self.dir.clone();
+        let name = wal.clone();
+        if let Err(error) = run_blocking_io(move || dir.delete(&name)).await {
             return error!(
                 node,
-                log, error, "cannot delete an adopted WAL after sending it"
+                wal, error, "cannot delete an adopted WAL after sending it"
             );
         }
-        self.custodian.remove_log(log);
-        info!(node, log, samples, "finished sending an adopted WAL");
+        self.custodian.remove_wal(wal);
+        info!(node, wal, samples, "finished sending an adopted WAL");
     }
 
-    /// The names of the nodes that wrote the adopted logs.
-    pub(in crate::control) fn origins(&self) -> Vec<String> {
-        self.custodian.with(|custody, _| custody.origins())
+    /// The names of the nodes that wrote the adopted WALs.
+    pub(in crate::control) fn origin_nodes(&self) -> Vec<String> {
+        self.custodian
+            .with(|custody, _| custody.adopted_wal_origins())
     }
 
-    /// The logs' counters and backlogs, to be added to those of this node's own endpoints.
-    pub(in crate::control) fn figures(&self) -> LogFigures {
-        let (table, endpoints) = (self.table(), self.endpoints.borrow());
-        let logs = (table.logs.values().map(|log| &log.figures)).chain([&table.finished]);
-        let is_used = |identity: &str| endpoints.iter().any(|one| one.identity == identity);
-        let mut all = LogFigures::default();
-        for log in logs {
-            let parts = log.endpoints.iter().filter(|one| is_used(&one.identity));
-            all.endpoints.extend(parts.map(|one| EndpointFigures {
-                // Positions in different logs do not add up.
+    /// The WALs' counters and backlogs, to be added to those of this node's own endpoints.
+    pub(in crate::control) fn stats(&self) -> WalStats {
+        let table = self.state();
+        let endpoints = self.endpoints.borrow();
+        let wals = table
+            .wals
+            .values()
+            .map(|wal| &wal.stats)
+            .chain([&table.finished_stats]);
+        let is_used = |identity: &str| {
+            endpoints
+                .iter()
+                .any(|endpoint| endpoint.identity == identity)
+        };
+        let mut all = WalStats::default();
+        for wal in wals {
+            let parts = wal
+                .endpoints
+                .iter()
+                .filter(|endpoint| is_used(&endpoint.identity));
+            all.endpoints.extend(parts.map(|stats| EndpointStats {
+                // Segment numbers of different WALs cannot be combined.
                 segment: 0,
-                samples_fewer_per_s: one.samples_fewer_per_s * f64::from(!one.is_drained),
-                ..one.clone()
+                samples_fewer_per_s: stats.samples_fewer_per_s * f64::from(!stats.is_drained),
+                ..stats.clone()
             }));
-            let queues = log.queues.iter().filter(|one| is_used(one.books().0));
+            let queues = wal.queues.iter().filter(|stats| is_used(stats.books().0));
             all.queues.extend(queues.cloned());
-            all.caps.extend(log.caps.iter().cloned());
-            all.add_deleted(log.deleted);
+            all.caps.extend(wal.caps.iter().cloned());
+            all.add_deleted(wal.samples_deleted.0, wal.samples_deleted.1);
         }
         all
     }
 
-    /// The mailboxes of the shards that send the logs.
+    /// The mailboxes of the shards that send the WALs.
     pub(in crate::control) fn mailboxes(&self) -> Vec<Mailbox> {
         Vec::from_iter(
-            self.table()
-                .logs
+            self.state()
+                .wals
                 .values()
-                .flat_map(|log| log.shards.clone()),
+                .flat_map(|wal| wal.shards.clone()),
         )
     }
 
-    /// Refuses further logs, and stops sending.
+    /// Refuses to adopt further WALs, and stops sending.
     pub(super) async fn close(&self) {
         self.custodian.with(|custody, _| custody.stop_adopting());
-        let take = |log: &mut Log| log.stopped.take();
-        let all = Vec::from_iter(self.table().logs.values_mut().filter_map(take));
+        let take = |wal: &mut AdoptedWal| wal.stopped.take();
+        let all = Vec::from_iter(self.state().wals.values_mut().filter_map(take));
         futures_util::future::join_all(all).await;
     }
 
-    /// Like `close`, for logs that stay on this disk.
-    pub(in crate::control) async fn leave_behind(&self) {
+    /// Like `close`, but warns if unsent WALs stay on this disk.
+    pub(in crate::control) async fn close_and_warn(&self) {
         self.close().await;
-        let logs = self.table().logs.len();
-        if logs > 0 {
+        let wals = self.state().wals.len();
+        if wals > 0 {
             warn!(
-                logs,
+                wals,
                 "WALs adopted from other nodes are unsent; keep this disk"
             );
         }

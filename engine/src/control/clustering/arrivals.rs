@@ -1,4 +1,4 @@
-//! Tells custody of the targets that come to this node, and lets it look them up in the jobs.
+//! Tells `Custody` about the targets that move to this node, and lets it look them up in the jobs.
 
 use super::Clustering;
 use crate::control::jobs::{Change, Jobs};
@@ -6,10 +6,11 @@ use crate::control::shards::Shards;
 use crate::task;
 use ahash::AHashSet;
 use ringscrape_assignment::Ending;
-use ringscrape_cluster::fitness::unclaimed::{Loan, Owner};
+use ringscrape_cluster::fitness::unclaimed::{BorrowState, Owner};
 use ringscrape_cluster::{Timeline, View};
 use ringscrape_custody::{
-    Arrival, Assigned, Catalog, Passage, handover_id, job_label, keys_and_jobs,
+    AssignedTarget, HandoverKind, IncomingHandover, TargetCatalog, handover_id, job_label,
+    keys_and_jobs,
 };
 use ringscrape_model::labels::Labels;
 use ringscrape_runtime::clock;
@@ -21,38 +22,41 @@ use tracing::error;
 
 /// With more jobs than this, searching all of them for each handed-over target would take too long.
 const JOBS_SEARCHED_MAX: usize = 100;
-const ASSIGNED_KEPT_MS: u64 = 1_000;
+const ASSIGNED_CACHE_TTL_MS: u64 = 1_000;
 
-/// What the control loop keeps from one handover to the next.
+/// The state that the control loop keeps between incoming handovers.
 #[derive(Default)]
-pub(super) struct Arrivals {
-    /// With many jobs, the keys of this node's targets. They are used until `assigned_until_ms`.
-    assigned: AHashSet<u64>,
+pub(super) struct IncomingHandovers {
+    /// A cache of the keys of this node's targets, valid until `assigned_until_ms`. It is only
+    /// filled if there are more than `JOBS_SEARCHED_MAX` jobs.
+    assigned_keys: AHashSet<u64>,
     assigned_until_ms: u64,
-    /// The scrapes that were missed because a target's owner had not found it.
+    /// The number of scrapes that were missed because a target's owner had not discovered it yet.
     pub(super) slots_missed: u64,
 }
 
-struct Lookup<'a>(&'a Jobs, &'a mut Arrivals);
+/// Gives `Custody` access to the targets of the jobs.
+struct TargetLookup<'a>(&'a Jobs, &'a mut IncomingHandovers);
 
 fn times_ms(scrapes: &[Arc<Scrape>]) -> impl Iterator<Item = i64> {
     scrapes.iter().map(|last| last.timestamp_ms)
 }
 
-impl Catalog for Lookup<'_> {
-    fn has(&self, last: &Scrape) -> bool {
+impl TargetCatalog for TargetLookup<'_> {
+    fn has_target(&self, last: &Scrape) -> bool {
         let key = last.target.key;
-        self.1.assigned.contains(&key) || self.0.has_target(key, job_label(last))
+        self.1.assigned_keys.contains(&key) || self.0.has_target(key, job_label(last))
     }
 
     fn is_in_use(&self, key: u64) -> bool {
-        self.0.is_in_use(key)
+        self.0.is_target_in_use(key)
     }
 
     fn successor<'a>(&self, last: &Scrape, view: &'a View) -> Option<(u64, Option<&'a str>)> {
-        let found =
-            (self.0).with_labels(&Labels::from_pairs(last.target.series_labels().to_vec()))?;
-        Some((found.key.0, view.owner_of(found.job, &found.spot)))
+        let found = self
+            .0
+            .target_with_labels(&Labels::from_pairs(last.target.series_labels().to_vec()))?;
+        Some((found.key.0, view.owner_of(found.job, &found.placement_key)))
     }
 
     fn owners(&self, scrapes: &[Arc<Scrape>], view: &View) -> Vec<Owner> {
@@ -60,23 +64,27 @@ impl Catalog for Lookup<'_> {
     }
 
     fn next_owners<'a>(&self, scrapes: &[Arc<Scrape>], of: &'a Timeline) -> Vec<Option<&'a str>> {
-        (self.0).next_owners(&keys_and_jobs(scrapes), times_ms(scrapes), of)
+        self.0
+            .next_owners(&keys_and_jobs(scrapes), times_ms(scrapes), of)
     }
 
-    fn loans(&self, scrapes: &[Arc<Scrape>]) -> Vec<Option<Loan>> {
-        self.0.loans(&keys_and_jobs(scrapes))
+    fn loans(&self, scrapes: &[Arc<Scrape>]) -> Vec<Option<BorrowState>> {
+        self.0.loan_states(&keys_and_jobs(scrapes))
     }
 
-    fn count_missed(&mut self, all: &[Arc<Scrape>]) {
-        self.1.slots_missed += self.0.slots_before_own(&keys_and_jobs(all), times_ms(all));
+    fn count_missed_slots(&mut self, all: &[Arc<Scrape>]) {
+        self.1.slots_missed += self
+            .0
+            .slots_missed_in_handover(&keys_and_jobs(all), times_ms(all));
     }
 
-    fn only_route(&self) -> Option<Arc<Route>> {
-        self.0.only_route()
+    fn common_route(&self) -> Option<Arc<Route>> {
+        self.0.common_route()
     }
 }
 
-/// Decodes last scrapes. Takes milliseconds for many targets, so it runs on a blocking thread.
+/// Decodes the payload of a handover, which is the last scrape of each target. That takes
+/// milliseconds for many targets, so it runs on a blocking thread.
 pub(super) async fn decode(from: &str, bytes: Vec<u8>) -> Result<Vec<Arc<Scrape>>, String> {
     match task::blocking(move || handover::decode(&bytes)).await {
         Ok(Ok(scrapes)) => Ok(scrapes.into_iter().map(Arc::new).collect()),
@@ -89,11 +97,12 @@ pub(super) async fn decode(from: &str, bytes: Vec<u8>) -> Result<Vec<Arc<Scrape>
 }
 
 impl Clustering {
-    /// Takes the encoded last scrapes of incoming targets, which takes milliseconds. `confirm` is
-    /// called later, so that it does not hold up the control loop.
+    /// Accepts a handover, whose `bytes` encode the last scrape of each incoming target. `confirm`
+    /// is called from a task once `Custody` has finished, so that the control loop need not wait.
     pub(super) async fn take_over(
         &mut self,
-        (sender, passage): (&str, Passage),
+        sender: &str,
+        passage: HandoverKind,
         bytes: Vec<u8>,
         jobs: &Jobs,
         confirm: impl FnOnce(Result<(), String>) + Send + 'static,
@@ -103,72 +112,82 @@ impl Clustering {
             Ok(scrapes) => scrapes,
             Err(error) => return confirm(Err(error)),
         };
-        if self.arrivals.assigned_until_ms <= clock::monotonic_ms() {
+        if self.incoming.assigned_until_ms <= clock::monotonic_ms() {
             let keys = (jobs.count() > JOBS_SEARCHED_MAX).then(|| jobs.assigned_keys().collect());
-            self.arrivals.assigned = keys.unwrap_or_default();
-            self.arrivals.assigned_until_ms = clock::monotonic_ms() + ASSIGNED_KEPT_MS;
+            self.incoming.assigned_keys = keys.unwrap_or_default();
+            self.incoming.assigned_until_ms = clock::monotonic_ms() + ASSIGNED_CACHE_TTL_MS;
         }
-        let arrival = Arrival {
+        let arrival = IncomingHandover {
             sender: sender.to_owned(),
             id,
-            passage,
+            kind: passage,
             scrapes,
         };
-        let (custodian, jobs) = (
-            &self.serving.custodian,
-            &mut Lookup(jobs, &mut self.arrivals),
-        );
-        let taken = custodian.call_all(|it, now| it.take_over(arrival, jobs, &self.timeline, now));
-        custodian.reach_shards(None).await;
+        let custodian = &self.request_handler.custodian;
+        let jobs = &mut TargetLookup(jobs, &mut self.incoming);
+        let taken = custodian
+            .call_all(|custody, now| custody.take_over(arrival, jobs, &self.timeline, now));
+        custodian.flush_to_shards(None).await;
         task::spawn(async move {
             taken.await;
             confirm(Ok(()));
         });
     }
 
-    /// Carries out `Effect::Settle`.
-    pub(in crate::control) async fn settle(
+    /// Lets `Custody` proceed with handed-over targets that this node has not discovered, after
+    /// peers have responded about them. Adds the targets borrowed from their previous owners to the
+    /// jobs, and removes those that are no longer needed.
+    pub(in crate::control) async fn resolve_unclaimed(
         &mut self,
         shards: &Shards,
         jobs: &mut Jobs,
     ) -> Vec<Change> {
-        let custodian = &self.serving.custodian;
-        let lent = custodian.with(|custody, _| custody.take_lent());
-        let room_bytes = shards.shared().budget.target_room_bytes();
-        let mut changes = jobs.borrow(lent, room_bytes, clock::now_ms());
-        let lookup = &mut Lookup(jobs, &mut self.arrivals);
-        let needless = custodian.with(|custody, now| custody.settle(lookup, &self.timeline, now));
-        custodian.reach_shards(None).await;
-        changes.extend(jobs.give_back(&needless, clock::now_ms()));
+        let custodian = &self.request_handler.custodian;
+        let lent = custodian.with(|custody, _| custody.take_lent_targets());
+        let free_bytes = shards.shared().budget.target_free_bytes();
+        let mut changes = jobs.add_borrowed(lent, free_bytes, clock::now_ms());
+        let lookup = &mut TargetLookup(jobs, &mut self.incoming);
+        let needless =
+            custodian.with(|custody, now| custody.resolve_unclaimed(lookup, &self.timeline, now));
+        custodian.flush_to_shards(None).await;
+        changes.extend(jobs.drop_borrowed(&needless, clock::now_ms()));
         changes
     }
 
-    /// Tells custody of `changes`, so that targets which come without a handover wait too. Call it
-    /// before the shards get them.
-    pub(in crate::control) async fn expect(&self, changes: &mut [Change], jobs: &Jobs) {
+    /// Tells `Custody` which targets `changes` add and remove, so that targets which arrive without
+    /// a handover also wait for older samples. Call it before the shards get the changes.
+    pub(in crate::control) async fn note_assignments(&self, changes: &mut [Change], jobs: &Jobs) {
         let has_more = jobs.is_unfinished();
-        self.serving.custodian.with(|custody, now| {
-            for one in changes.iter_mut().flatten().flat_map(|(_, added)| added) {
-                one.is_new =
-                    one.is_new && !custody.had_other_owner(one.target.job, &one.target.spot, now);
+        self.request_handler.custodian.with(|custody, now| {
+            for assignment in changes.iter_mut().flatten().flat_map(|(_, added)| added) {
+                assignment.is_new = assignment.is_new
+                    && !custody.had_other_owner(
+                        assignment.target.job,
+                        &assignment.target.placement_key,
+                        now,
+                    );
             }
         });
         let all = || changes.iter().flatten();
         let removed = all().flat_map(|(removed, _)| removed);
-        let removed = removed.map(|one| (one.key, one.series == Ending::Stale));
-        let added = all().flat_map(|(_, added)| added).map(|one| Assigned {
-            key: one.target.key.0,
-            job: one.target.job,
-            placement: one.target.spot,
-            from_ms: one.slots.from_ms,
-            slots: one.target.slots(),
-            is_ending: one.slots.until.is_some(),
-            is_after_crash: one.slots.after_crash,
-        });
-        if (self.serving.custodian)
+        let removed = removed.map(|removal| (removal.key, removal.series == Ending::Stale));
+        let added = all()
+            .flat_map(|(_, added)| added)
+            .map(|assignment| AssignedTarget {
+                key: assignment.target.key.0,
+                job: assignment.target.job,
+                placement: assignment.target.placement_key,
+                from_ms: assignment.slots.from_ms,
+                slots: assignment.target.slots(),
+                is_ending: assignment.slots.until.is_some(),
+                is_after_crash: assignment.slots.after_crash,
+            });
+        if self
+            .request_handler
+            .custodian
             .with(|custody, now| custody.assign(removed, added, has_more, now))
         {
-            self.serving.custodian.reach_shards(None).await;
+            self.request_handler.custodian.flush_to_shards(None).await;
         }
     }
 }

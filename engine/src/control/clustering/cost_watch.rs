@@ -1,7 +1,9 @@
 //! Polls the shards for target costs (samples per second), and provides the costs that this node
 //! publishes.
 
-use crate::control::costs::{FIRST_POLL, Learner, POLL_INTERVAL, Poll, URGENT_POLL};
+use crate::control::costs::{
+    CostEstimator, FIRST_POLL_DELAY, POLL_INTERVAL, PollContext, URGENT_POLL_DELAY,
+};
 use crate::control::jobs::Jobs;
 use crate::control::shards::{Shards, collect};
 use crate::task;
@@ -16,36 +18,36 @@ use tokio::sync::mpsc;
 use tracing::{error, info};
 
 /// How often to log the targets for which no node has capacity.
-const REFUSALS_INTERVAL: Duration = Duration::from_secs(60);
+const REFUSAL_LOG_INTERVAL: Duration = Duration::from_secs(60);
 
 /// Polls the shards for target costs (samples per second) on a timer, and passes them to
-/// [`Learner`], which decides what costs to publish and does no I/O itself.
-pub(super) struct CostWatch {
-    learner: Learner,
+/// [`CostEstimator`], which decides what costs to publish and does no I/O itself.
+pub(super) struct CostPoller {
+    learner: CostEstimator,
     /// `--cluster.samples-per-second-max`; 0 = no limit.
-    budget: u32,
+    budget_samples_per_s: u32,
     /// When to poll the shards next.
-    pub(super) due: Instant,
-    refusals_due: Instant,
+    pub(super) next_poll: Instant,
+    next_refusal_check: Instant,
     sender: mpsc::Sender<Vec<CostReport>>,
     pub(super) reports: mpsc::Receiver<Vec<CostReport>>,
 }
 
-impl CostWatch {
+impl CostPoller {
     pub(super) fn new(budget: u32) -> Self {
         let (sender, reports) = mpsc::channel(1);
         Self {
-            learner: Learner::default(),
-            budget,
-            due: Instant::now() + FIRST_POLL,
-            refusals_due: Instant::now(),
+            learner: CostEstimator::default(),
+            budget_samples_per_s: budget,
+            next_poll: Instant::now() + FIRST_POLL_DELAY,
+            next_refusal_check: Instant::now(),
             sender,
             reports,
         }
     }
 
-    pub(super) fn to_publish(&self) -> Option<Arc<[HeavyTarget]>> {
-        self.learner.published(self.budget)
+    pub(super) fn costs_to_publish(&self) -> Option<Arc<[HeavyTarget]>> {
+        self.learner.published(self.budget_samples_per_s)
     }
 
     /// Records the costs that other members publish. Polls the shards early if an expensive target
@@ -55,19 +57,20 @@ impl CostWatch {
             .learner
             .observe(timeline.me(), timeline.view_at(i64::MAX))
         {
-            self.due = self.due.min(Instant::now() + URGENT_POLL);
+            self.next_poll = self.next_poll.min(Instant::now() + URGENT_POLL_DELAY);
         }
     }
 
-    /// Polls the shards; their answers arrive in `reports`.
-    pub(super) async fn ask_if_due(&mut self, shards: &Shards) {
-        if Instant::now() < self.due {
+    /// Polls the shards; their responses arrive in `reports`.
+    pub(super) async fn poll_if_due(&mut self, shards: &Shards) {
+        if Instant::now() < self.next_poll {
             return;
         }
-        self.due = Instant::now() + POLL_INTERVAL;
-        let places = self.learner.asked();
-        let question = |answer| Message::Costs(places.clone(), answer);
-        let (asked, sender) = (shards.ask(question).await, self.sender.clone());
+        self.next_poll = Instant::now() + POLL_INTERVAL;
+        let places = self.learner.keys_to_report();
+        let request = |reply| Message::Costs(places.clone(), reply);
+        let asked = shards.ask(request).await;
+        let sender = self.sender.clone();
         task::spawn(async move {
             if let Some(reports) = collect(asked).await {
                 // If an earlier poll's reports are still queued, drop these; one set is enough.
@@ -77,29 +80,29 @@ impl CostWatch {
     }
 
     pub(super) fn learn(&mut self, reports: &[CostReport], timeline: &Timeline, jobs: &Jobs) {
-        let poll = Poll {
+        let poll = PollContext {
             me: timeline.me(),
             view: timeline.view_at(i64::MAX),
-            counts: &jobs.counts(),
-            exists: &|(job, place)| jobs.has_place(job, place),
-            budget: self.budget,
+            target_counts: &jobs.target_counts(),
+            exists: &|(job, place)| jobs.has_target_at(job, place),
+            budget_samples_per_s: self.budget_samples_per_s,
             now_ms: clock::now_ms(),
         };
         if self.learner.poll(reports, &poll) {
             info!(
-                listed = self.learner.listed(),
+                listed = self.learner.heavy_count(),
                 "target costs have changed; rebalancing the cluster"
             );
         }
     }
 
-    /// Whether it is time to log the targets for which no node has capacity ([`log_refused`]). If
-    /// so, restarts the interval.
+    /// Whether it is time to log the targets for which no node has capacity
+    /// ([`log_refused_targets`]). If so, restarts the interval.
     pub(super) fn take_refusal_check(&mut self, timeline: &Timeline) -> bool {
         let now = Instant::now();
-        let is_due = self.refusals_due <= now && timeline.view_at(i64::MAX).has_budgets();
+        let is_due = self.next_refusal_check <= now && timeline.view_at(i64::MAX).has_budgets();
         if is_due {
-            self.refusals_due = now + REFUSALS_INTERVAL;
+            self.next_refusal_check = now + REFUSAL_LOG_INTERVAL;
         }
         is_due
     }
@@ -107,14 +110,14 @@ impl CostWatch {
 
 /// Logs the targets that fit within no node's limit of samples per second. Visits all targets, so
 /// it uses a blocking thread.
-pub(super) fn log_refused(fleet: Fleet, all: FleetTargets) {
+pub(super) fn log_refused_targets(fleet: Fleet, all: FleetTargets) {
     crate::task::blocking(move || {
         let (targets, first) = refused_among(&fleet, &all);
         if targets > 0 {
             error!(
                 targets,
                 first,
-                "no node has room for some targets, so nobody scrapes them; add nodes or raise \
+                "no node has capacity for some targets, so nobody scrapes them; add nodes or raise \
                  --cluster.samples-per-second-max"
             );
         }

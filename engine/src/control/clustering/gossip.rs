@@ -14,18 +14,19 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 use tokio::sync::{mpsc, oneshot};
 
+/// The release whose target keys include the target's URL.
 pub(super) const RELEASE_WITH_URL_KEYS: &str = "0.1.0";
 const STATUS_TIMEOUT: Duration = Duration::from_secs(5);
 /// How long a request to forget a member waits for the failure detector to find it unresponsive.
 /// Shorter than the timeout of the command that makes the request.
 const FORGET_WAIT_MS_MAX: u64 = 10_000;
-const FORGET_POLL: Duration = Duration::from_millis(100);
+const FORGET_POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// An inactive member counts as running if it was heard from within this time.
-pub(super) const HEARD_MS: i64 = 30_000;
+pub(super) const RECENT_CONTACT_MS: i64 = 30_000;
 const NOTICE_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The control loop's handle to the gossip thread.
-pub(crate) struct Gossip {
+pub(crate) struct GossipHandle {
     pub(crate) thread: GossipThread,
     pub(crate) options: ClusterOptions,
     pub(crate) skips_crash_wait: bool,
@@ -35,7 +36,7 @@ pub(crate) struct Gossip {
     pub(crate) loopback: mpsc::WeakSender<FromGossip>,
 }
 
-impl Gossip {
+impl GossipHandle {
     /// Connects this node's store of configurations to those of the other nodes.
     pub(crate) fn store_links(&self) -> GossipLinks {
         GossipLinks::new(&self.thread)
@@ -53,13 +54,13 @@ impl Gossip {
 
     pub(super) fn peers(&self) -> Arc<GossipPeers> {
         Arc::new(GossipPeers {
-            me: self.thread.name.clone(),
+            node_name: self.thread.name.clone(),
             mailbox: self.thread.mailbox.clone(),
             loopback: self.loopback.clone(),
         })
     }
 
-    /// The members and the traffic counters; `None` if the thread does not answer.
+    /// The members and the traffic counters; `None` if the thread does not respond.
     pub(super) fn status(&self) -> impl Future<Output = Option<GossipStatus>> + Send + use<> {
         let peers = self.peers();
         async move { peers.status().await }
@@ -71,7 +72,7 @@ impl Gossip {
     pub(in crate::control) fn forget(
         &self,
         node: String,
-        answer: oneshot::Sender<Result<(), String>>,
+        respond_to: oneshot::Sender<Result<(), String>>,
     ) {
         let peers = self.peers();
         let wait_ms = (3 * self.options.detection_time_ms).min(FORGET_WAIT_MS_MAX);
@@ -81,21 +82,26 @@ impl Gossip {
                 let forget = |reply| ToGossip::Forget(node.clone(), reply);
                 match gossip::request(&peers.mailbox, forget).await {
                     Ok(Err(ForgetError::StillAnswers)) if Instant::now() < deadline => {
-                        tokio::time::sleep(FORGET_POLL).await
+                        tokio::time::sleep(FORGET_POLL_INTERVAL).await
                     }
                     Ok(result) => break result,
                     Err(_) => return,
                 }
             };
             if result.is_ok() {
-                let running = peers.running().await.into_iter().map(|(name, _)| name);
-                let all = running.chain([peers.me.clone()]);
+                let running = peers
+                    .running_peers()
+                    .await
+                    .into_iter()
+                    .map(|(name, _)| name);
+                let all = running.chain([peers.node_name.clone()]);
                 let all = Vec::from_iter(all.map(|name| name.to_string()));
                 peers
-                    .tell(&all, &Request::Forget { node: node.clone() })
+                    .notify(&all, &Request::Forget { node: node.clone() })
                     .await;
             }
-            let _ = answer.send(result.map_err(|error| format!("cannot forget {node:?}: {error}")));
+            let _ =
+                respond_to.send(result.map_err(|error| format!("cannot forget {node:?}: {error}")));
         });
     }
 }
@@ -103,7 +109,7 @@ impl Gossip {
 /// Reaches other nodes through the gossip thread's streams, and this node through its mailbox.
 #[derive(Debug)]
 pub(super) struct GossipPeers {
-    pub(super) me: Arc<str>,
+    pub(super) node_name: Arc<str>,
     pub(super) mailbox: mpsc::Sender<ToGossip>,
     pub(super) loopback: mpsc::WeakSender<FromGossip>,
 }
@@ -115,36 +121,40 @@ impl GossipPeers {
     }
 
     /// The other nodes that are probably running, in random order, each with whether it is active.
-    pub(super) async fn running(&self) -> Vec<(Arc<str>, bool)> {
+    pub(super) async fn running_peers(&self) -> Vec<(Arc<str>, bool)> {
         let members = self.members().await.into_iter().flatten();
-        let running = members.filter(|one| one.is_running);
-        Vec::from_iter(running.map(|one| (one.name.into(), one.is_active)))
+        let running = members.filter(|member| member.is_running);
+        Vec::from_iter(running.map(|member| (member.name.into(), member.is_active)))
     }
 
-    /// The other members, in random order; `None` if the gossip thread does not answer.
+    /// The other members, in random order; `None` if the gossip thread does not respond.
     pub(super) async fn members(&self) -> Option<Vec<Member>> {
         let status = self.status().await?;
-        let is_heard = |at_ms: i64| status.now_ms - at_ms < HEARD_MS;
-        let describe = |one: &MemberStatus| Member {
-            name: one.member.name.to_string(),
-            is_running: match one.state {
+        let is_recent = |at_ms: i64| status.now_ms - at_ms < RECENT_CONTACT_MS;
+        let describe = |status: &MemberStatus| Member {
+            name: status.member.name.to_string(),
+            is_running: match status.state {
                 MemberState::Active => true,
                 MemberState::Dead => false,
-                _ => one.last_contact_ms.is_some_and(is_heard),
+                _ => status.last_contact_ms.is_some_and(is_recent),
             },
-            is_active: matches!(one.state, MemberState::Active),
-            sends_notices: *one.member.software != *RELEASE_WITH_URL_KEYS,
+            is_active: matches!(status.state, MemberState::Active),
+            sends_notices: *status.member.software != *RELEASE_WITH_URL_KEYS,
         };
-        let others = (status.snapshot.members.iter()).filter(|one| one.member.name != self.me);
+        let others = status
+            .snapshot
+            .members
+            .iter()
+            .filter(|member| member.member.name != self.node_name);
         let mut members = Vec::from_iter(others.map(describe));
         let random = ahash::RandomState::new();
-        members.sort_by_cached_key(|one| random.hash_one(&one.name));
+        members.sort_by_cached_key(|member| random.hash_one(&member.name));
         Some(members)
     }
 
-    /// Sends a notice to these nodes, and returns those that got it.
-    pub(super) async fn tell(&self, nodes: &[String], notice: &Request) -> BTreeSet<String> {
-        let tell = |name| requests::ask::<()>(self, name, (notice, &[]), NOTICE_TIMEOUT);
+    /// Sends a notice to `nodes`, and returns the nodes that confirmed it.
+    pub(super) async fn notify(&self, nodes: &[String], notice: &Request) -> BTreeSet<String> {
+        let tell = |name| requests::ask::<()>(self, name, notice, &[], NOTICE_TIMEOUT);
         let replies = join_all(nodes.iter().map(|name| tell(name))).await;
         let told = nodes.iter().zip(replies).filter(|(_, reply)| reply.is_ok());
         told.map(|(name, _)| name.clone()).collect()
@@ -152,7 +162,7 @@ impl GossipPeers {
 
     /// Delivers the encoded last scrapes of targets to their new owner.
     pub(super) async fn hand_over(&self, to: Arc<str>, bytes: Vec<u8>) -> Result<(), String> {
-        if to != self.me {
+        if to != self.node_name {
             let message = |done| ToGossip::HandOver { to, bytes, done };
             return gossip::request(&self.mailbox, message).await?;
         }
@@ -179,14 +189,14 @@ async fn ask_self<T>(
 
 impl Peers for GossipPeers {
     fn ask(&self, node: &str, bytes: Vec<u8>) -> Answering {
-        if *node != *self.me {
+        if *node != *self.node_name {
             return Box::pin(gossip::ask_peer(self.mailbox.clone(), node.into(), bytes));
         }
-        let from = self.me.clone();
-        let message = |answer| FromGossip::Question {
+        let from = self.node_name.clone();
+        let message = |reply| FromGossip::Question {
             from,
             bytes,
-            answer,
+            answer: reply,
         };
         Box::pin(ask_self(self.loopback.clone(), message))
     }

@@ -1,19 +1,27 @@
-//! Asks whether a starting node may join its cluster, and warns of what it does not know by then.
+//! Checks whether a starting node may join its cluster. Warns if it joins before its discovery or
+//! the configuration store has responded.
 
 use crate::control::jobs::Jobs;
 use ringscrape_cluster::Now;
 use ringscrape_custody::Run;
 use tracing::warn;
 
-/// See [`Run::may_join`].
+/// Calls [`Run::may_join`], and logs what is still unknown when the wait ends. `knows_stored` says
+/// whether the configuration store has responded.
 pub(super) fn may_join(
     run: &mut Run,
-    (jobs, knows_stored): (&Jobs, bool),
+    jobs: &Jobs,
+    knows_stored: bool,
     has_given_up: impl FnOnce() -> bool,
     now: Now,
 ) -> bool {
     let was_waiting = run.join_wait_ms(now).is_some();
-    let may_join = run.may_join(knows_stored, |it| jobs.have_answered(it), has_given_up, now);
+    let may_join = run.may_join(
+        knows_stored,
+        |includes_stored| jobs.is_discovery_complete(includes_stored),
+        has_given_up,
+        now,
+    );
     if was_waiting && run.join_wait_ms(now).is_none() {
         warn_of_unknown(jobs, knows_stored);
     }
@@ -23,15 +31,15 @@ pub(super) fn may_join(
 fn warn_of_unknown(jobs: &Jobs, knows_stored: bool) {
     if !knows_stored {
         warn!(
-            "the store of configurations has not answered; joining the cluster with the \
-             configurations known so far, and applying the rest once it answers"
+            "the store of configurations has not responded; joining the cluster with the \
+             configurations known so far, and applying the rest once it responds"
         );
     }
-    let unanswered = jobs.unanswered(true);
+    let unanswered = jobs.names_awaiting_discovery(true);
     if !unanswered.is_empty() {
         warn!(
             jobs = unanswered.join(", "),
-            "discovery of some jobs has not answered; joining the cluster without their \
+            "discovery of some jobs has not responded; joining the cluster without their \
              targets, which will be scraped once they are discovered"
         );
     }
@@ -54,7 +62,7 @@ mod tests {
     }
 
     fn joins(now: Now, jobs: &Jobs, knows_stored: bool) -> bool {
-        may_join(&mut run(), (jobs, knows_stored), || false, now)
+        may_join(&mut run(), jobs, knows_stored, || false, now)
     }
 
     #[test]

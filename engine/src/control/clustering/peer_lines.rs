@@ -1,20 +1,21 @@
-//! Logs what happens to many peers at about the same time in one line.
+//! Combines the log messages about an event that affects many peers at once into a single line.
 
 use crate::task;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
-/// How long a line waits for further peers.
-const GATHER: Duration = Duration::from_millis(500);
+/// How long a log line is delayed to collect further peers.
+const COLLECT_DELAY: Duration = Duration::from_millis(500);
 const NAMES_MAX: usize = 6;
 
-/// The lines that are about to be logged, each with its topic and its peers.
+/// The pending log lines: for each topic, the peers that its line will name.
 #[derive(Clone, Default)]
-pub(super) struct PeerLines(Arc<Mutex<BTreeMap<&'static str, BTreeSet<String>>>>);
+pub(super) struct PeerLogBatcher(Arc<Mutex<BTreeMap<&'static str, BTreeSet<String>>>>);
 
-impl PeerLines {
-    /// Adds `node` to the line on this `topic`. If that begins one, `write` later gets the names.
+impl PeerLogBatcher {
+    /// Adds `node` to the pending line for `topic`. If there was no such line, `write` is called
+    /// after `COLLECT_DELAY` with the names of all nodes collected by then.
     pub(super) fn add(
         &self,
         topic: &'static str,
@@ -26,7 +27,7 @@ impl PeerLines {
         if nodes.is_empty() {
             let lines = self.0.clone();
             task::spawn(async move {
-                tokio::time::sleep(GATHER).await;
+                tokio::time::sleep(COLLECT_DELAY).await;
                 let nodes = lines
                     .lock()
                     .unwrap_or_else(PoisonError::into_inner)
@@ -53,8 +54,8 @@ mod tests {
 
     #[tokio::test]
     async fn a_lost_zone_is_one_line() {
-        let (lines, (sender, mut written)) =
-            (PeerLines::default(), tokio::sync::mpsc::unbounded_channel());
+        let lines = PeerLogBatcher::default();
+        let (sender, mut written) = tokio::sync::mpsc::unbounded_channel();
         for number in 10..76 {
             let sender = sender.clone();
             lines.add("dead", &format!("n{number}"), move |names| {

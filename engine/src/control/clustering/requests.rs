@@ -1,18 +1,22 @@
-//! Encodes the requests between nodes that concern health reports, relaying and moved logs.
+//! Defines and encodes the requests between nodes that concern health, relaying, handovers and
+//! WALs.
 //!
 //! A message is [`TAG`], the length of a JSON head (4 bytes, big-endian), the head, and a payload.
 //! Nodes of a release without these requests reply with plain JSON, which is reported as
 //! `AskError::Unsupported`.
+//!
+//! The names of variants and fields are part of the wire format. In them, "log" means a WAL.
 
 use ringscrape_api::cluster::peers::{AskError, Peers, Question};
-use ringscrape_cluster::fitness::witness::Backlog;
-use ringscrape_custody::{Manifest, Source, Watch};
-use ringscrape_remote_write::internal::Standing;
+use ringscrape_cluster::fitness::backlog_monitor::Backlog;
+use ringscrape_custody::{WalLocation, WalManifest, Watch};
+use ringscrape_remote_write::internal::WatermarkReport;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use std::time::Duration;
 
-/// The first byte. It starts no JSON text, and differs from the tag of the configuration store.
+/// The first byte of each message. No JSON text starts with it, and it differs from the tag of the
+/// configuration store's messages.
 const TAG: u8 = 0xc6;
 
 /// A request to another node. The comment on each variant gives the type of its reply.
@@ -21,16 +25,19 @@ pub(super) enum Request {
     /// Asks for the node's health report. Groups of jobs whose hashes are in `digests` are left
     /// out, because the requester has the same. The reply is a `Report`.
     Report { digests: Vec<u64> },
-    /// Tells a witness of a backlog, if there is one. The reply is the number of the node's disk.
+    /// Reports a backlog to a backlog monitor. With `None`, it only asks for the reply, which is
+    /// the random id of the node's disk.
     Backlog(Option<Backlog>),
     /// Asks the node to post the payload to a receiver. The reply is an `Outcome`.
-    Post(Relayed),
-    /// Asks the node to prepare to adopt a log. The reply is a `Result<Option<bool>, String>`,
-    /// with `true` if the log has orphans. `f3ba5ddf` would delete those, and never says so.
-    OfferLog(Manifest),
-    /// The same for a node that has refused with `LACKS_ENDPOINT`. The reply is a
-    /// `Result<Vec<String>, String>`, with the endpoints whose backlogs it can only keep.
-    OfferLogToKeep(Manifest),
+    Post(RelayedRequest),
+    /// Asks the node to prepare to adopt a WAL. The reply is a `Result<Option<bool>, String>`, with
+    /// `true` if the WAL has backlogs of removed endpoints and the node will keep them. Early 0.1.1
+    /// would delete such backlogs, and never replies `true`.
+    OfferLog(WalManifest),
+    /// Like `OfferLog`, for a node that has refused because it has no matching endpoint. The reply
+    /// is a `Result<Vec<String>, String>`, with the endpoints whose backlogs it will store but
+    /// cannot send.
+    OfferLogToKeep(WalManifest),
     /// The payload is a chunk of the file with this index in the manifest. The reply is a
     /// `Result<(), String>`.
     LogPart {
@@ -38,38 +45,41 @@ pub(super) enum Request {
         file: usize,
         offset: u64,
     },
-    /// The log is completely copied, and the node should start sending it. The reply is a
+    /// The WAL is completely copied, and the node should start sending it. The reply is a
     /// `Result<(), String>`.
     CommitLog { log: String },
-    /// A log has moved, so questions about it must go to `to` from now on. The reply is `()`.
-    LogMoved { from: Source, to: Source },
+    /// A WAL has moved, so requests about it must go to `to` from now on. The reply is `()`.
+    LogMoved { from: WalLocation, to: WalLocation },
     /// The node stops, and has nothing left to send. The reply is `()`.
     Left { node: String },
     /// The node stops, and unsent samples stay on its disk. The reply is `()`.
     LogStays { node: String },
-    /// Asks how far the node's logs are sent. The reply is an `Option<Status>`, which comes once
-    /// there is news.
+    /// A long poll for how far the node's WALs have been sent. The reply is an `Option<Status>`,
+    /// which comes when the status changes or the poll times out.
     Watch(Watch),
     /// Asks for the latest `LogMoved`, `Left` and `LogStays` requests that the node got. The reply
     /// is a `Vec<(i64, Notice)>`.
     Notices,
-    /// Asks which logs the node gave away before it last started. The reply is a `Vec<MovedLog>`.
+    /// Asks which WALs the node gave away before it last started. The reply lists them with their
+    /// adopters.
     MovedLogs,
     /// Asks for the node's endpoints that may have other identities on other nodes. The reply is a
     /// `Vec<Destination>`.
     Destinations,
-    /// Asks how far a log that the node has adopted has been sent. The reply is an
-    /// `Option<Answer>`: `None` if the whole log is sent.
+    /// Asks how far a WAL that the node has adopted has been sent. The reply is an
+    /// `Option<Answer>`: `None` if the whole WAL is sent.
     AboutLog { log: String, question: Question },
-    /// Asks how the node gets on with a log. The reply is a `Progress` for each endpoint.
+    /// Asks for the node's progress in sending an adopted WAL, or its own WAL with `None`. The
+    /// reply is a `Progress` for each endpoint.
     Progress { log: Option<String> },
-    /// Asks which endpoints and tenants get 429 or 5xx. The reply is a `Vec<String>`.
+    /// Asks which endpoints and tenants are throttled, which means that they get 429 or 5xx. The
+    /// reply is a `Vec<String>`.
     PutOff,
     /// Stop waiting for `node` to send its samples. The reply is `()`.
     Forget { node: String },
-    /// Forwards last scrapes that the node `from` handed over in handover `id`, for targets that
-    /// have moved on, or have been replaced by others with the same labels. The payload has them
-    /// under the present targets' keys. The reply is `()`.
+    /// Forwards part of the handover `id`, which came from the node `from`. Its targets have since
+    /// moved to another node, or have been replaced by targets with the same labels. The payload
+    /// has their last scrapes under the current target keys. The reply is `()`.
     Forward {
         from: String,
         id: u64,
@@ -79,22 +89,26 @@ pub(super) enum Request {
     /// Asks who owns these targets, each given by its key and its `job` label. The reply is a
     /// `Vec<Owner>`.
     Owners { targets: Vec<(u64, String)> },
-    /// Asks for what is needed to scrape these targets, which are given in the same way. The reply
-    /// is a `Vec<Lent>`.
+    /// Asks how to scrape these targets, each given by its key and its `job` label. The sender has
+    /// been handed them, but has not discovered them. The reply is a `Vec<Lent>`.
     Lend { targets: Vec<(u64, String)> },
-    /// The payload has last scrapes from handover `id`, which went to a node that had not found
-    /// their targets. `unsent_in` is the log that still has older samples. The reply is `()`.
-    PassOn { id: u64, unsent_in: Option<Source> },
-    /// The payload is a question for the node's aggregation rules. The reply is `()`, with their
-    /// answer as its payload.
+    /// Passes on last scrapes from the handover `id`, which went to a node that had not discovered
+    /// their targets. `unsent_in` is the WAL that still has older samples. The reply is `()`.
+    PassOn {
+        id: u64,
+        unsent_in: Option<WalLocation>,
+    },
+    /// The payload is an inquiry for the node's aggregator. The reply is `()`, with the
+    /// aggregator's response as its payload.
     Inputs,
-    /// Tells how far the named node has sent its backlogs. The reply is a `Vec<Standing>`.
-    Fronts(String, Vec<Standing>),
+    /// Gives the sender's name and its watermarks, which say how far it has sent its backlogs. The
+    /// reply has the watermarks of the other node.
+    Fronts(String, Vec<WatermarkReport>),
 }
 
 /// The head of a remote write request that another node is to post.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
-pub(super) struct Relayed {
+pub(super) struct RelayedRequest {
     pub(super) endpoint: String,
     /// The hash of the endpoint's settings, which must be the same on both nodes.
     pub(super) hash: u64,
@@ -120,7 +134,7 @@ pub(super) fn is_tagged(bytes: &[u8]) -> bool {
 }
 
 /// Decodes a request like [`decode`], but returns the payload as owned bytes.
-pub(super) fn split(bytes: Vec<u8>) -> Option<(Request, bytes::Bytes)> {
+pub(super) fn decode_request(bytes: Vec<u8>) -> Option<(Request, bytes::Bytes)> {
     let (request, payload) = decode(&bytes)?;
     let start = bytes.len() - payload.len();
     Some((request, bytes::Bytes::from(bytes).slice(start..)))
@@ -137,15 +151,16 @@ pub(super) fn decode<T: DeserializeOwned>(bytes: &[u8]) -> Option<(T, &[u8])> {
 /// Sends a request, and returns the reply.
 ///
 /// # Errors
-/// The node does not answer within `timeout`, refuses, or does not know the request.
+/// The node does not respond within `timeout`, refuses, or does not know the request.
 pub(super) async fn ask<T: DeserializeOwned>(
     peers: &dyn Peers,
     node: &str,
-    (request, payload): (&Request, &[u8]),
+    request: &Request,
+    payload: &[u8],
     timeout: Duration,
 ) -> Result<T, AskError> {
     let reply = tokio::time::timeout(timeout, peers.ask(node, encode(request, payload))).await;
-    let reply = reply.unwrap_or_else(|_| Err(format!("no answer within {timeout:?}")));
+    let reply = reply.unwrap_or_else(|_| Err(format!("no response within {timeout:?}")));
     let reply = reply.map_err(AskError::Unavailable)?;
     let unsupported = AskError::Unsupported("the node's release does not support this request");
     decode(&reply).map(|(head, _)| head).ok_or(unsupported)

@@ -1,7 +1,7 @@
-//! Describes this node's place in the cluster, for the API and the metrics.
+//! Describes this node's cluster membership, for the API and the metrics.
 
 use super::Clustering;
-use crate::control::cluster_figures::ClusterFigures;
+use crate::control::cluster_stats::ClusterStats;
 use crate::control::jobs::Jobs;
 use ringscrape_api::Readiness;
 use ringscrape_api::cluster::{Fleet, status};
@@ -10,8 +10,8 @@ use ringscrape_runtime::clock;
 impl Clustering {
     /// A node is ready once it has its share of the targets.
     pub(in crate::control) fn readiness(&self) -> Readiness {
-        let view = self.applied.view_at(clock::now_ms());
-        match view.index_of(self.applied.me()) {
+        let view = self.applied_timeline.view_at(clock::now_ms());
+        match view.index_of(self.applied_timeline.me()) {
             None => Readiness::Starting,
             Some(_) if self.is_isolated => Readiness::Isolated,
             Some(_) => Readiness::Ready,
@@ -31,15 +31,19 @@ impl Clustering {
     }
 
     /// Fetches the members, without target counts, and the gossip counters. Returns `None` if the
-    /// gossip thread does not answer.
-    pub(in crate::control) fn figures(
+    /// gossip thread does not respond.
+    pub(in crate::control) fn stats(
         &self,
         jobs: &Jobs,
-    ) -> impl Future<Output = Option<ClusterFigures>> + Send + use<> {
-        let (options, timeline) = (self.gossip.options.clone(), self.timeline.clone());
-        let (log, events) = (&self.history.moves, self.history.counts);
-        let (moves, moved) = (log.moves(), log.totals().clone());
-        let (jobs, asked) = (jobs.names(), self.gossip.status());
+    ) -> impl Future<Output = Option<ClusterStats>> + Send + use<> {
+        let options = self.gossip.options.clone();
+        let timeline = self.timeline.clone();
+        let move_log = &self.history.moves;
+        let events = self.history.counts;
+        let moves = move_log.moves();
+        let moved = move_log.totals().clone();
+        let jobs = jobs.names();
+        let asked = self.gossip.status();
         async move {
             let gossip = asked.await?;
             let setup = status::Setup {
@@ -48,7 +52,7 @@ impl Clustering {
                 jobs: &Vec::from_iter(jobs.iter().map(String::as_str)),
             };
             let view = timeline.view_at(gossip.now_ms);
-            Some(ClusterFigures {
+            Some(ClusterStats {
                 view: status::of_snapshot(&gossip.snapshot, view, setup, moves, gossip.now_ms),
                 moved,
                 packets: gossip.counters,

@@ -4,10 +4,11 @@
 //! member. When the last such member has gone, each node announces its jobs with other settings
 //! hashes, so the keys change at an agreed time, as after a reload.
 //!
-//! `f3ba5ddf` cannot adopt a log that shares timestamps. Its entry does not tell it from later
-//! releases, so each run of a peer is asked once.
+//! Early 0.1.1 (`f3ba5ddf`) cannot adopt a WAL whose records share timestamps. Its membership entry
+//! looks like that of later releases, so each incarnation of a peer is asked once. A peer is
+//! *upgraded* if it runs a later release.
 
-use super::gossip::{GossipPeers, HEARD_MS, RELEASE_WITH_URL_KEYS};
+use super::gossip::{GossipPeers, RECENT_CONTACT_MS, RELEASE_WITH_URL_KEYS};
 use super::requests::{self, Request};
 use crate::task;
 use ringscrape_api::cluster::peers::AskError;
@@ -21,99 +22,115 @@ use std::time::Duration;
 use tokio::sync::mpsc;
 use tracing::info;
 
-const ASK_TIMEOUT: Duration = Duration::from_secs(8);
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(8);
 
 /// A peer's name and incarnation.
-type Run = (Arc<str>, u64);
+type PeerIncarnation = (Arc<str>, u64);
 
-/// A result of `Upgrade::check`.
-pub(in crate::control) enum Finding {
+/// A result of `PeerReleases::check`.
+pub(in crate::control) enum ReleaseCheckResult {
     /// The kind of target key that all members can compute, and all peers.
-    Members(Identity, BTreeSet<Run>),
-    /// Whether a peer is upgraded, if it has answered.
-    Answer(Run, Option<bool>),
+    Members(Identity, BTreeSet<PeerIncarnation>),
+    /// Whether a peer runs a later release than early 0.1.1; `None` if it did not respond.
+    Response(PeerIncarnation, Option<bool>),
 }
 
-/// What the members of the cluster have in common.
-pub(super) struct Upgrade {
+/// Tracks which features the releases of all cluster members support.
+pub(super) struct PeerReleases {
     peers: Arc<GossipPeers>,
-    /// `None` until this node has found its cluster.
-    identity: Option<Identity>,
-    /// Whether each peer has said that it is upgraded. `None` if it has yet to be asked.
-    upgraded: BTreeMap<Run, Option<bool>>,
-    sender: mpsc::UnboundedSender<Finding>,
-    /// The results of `check`, which are to be passed to `set`.
-    pub(super) results: mpsc::UnboundedReceiver<Finding>,
+    /// The kind of target key that all members can compute; `None` until this node has found its
+    /// cluster.
+    key_kind: Option<Identity>,
+    /// Whether each peer is known to run a later release than early 0.1.1. `None` if it has yet to
+    /// be asked.
+    upgraded: BTreeMap<PeerIncarnation, Option<bool>>,
+    sender: mpsc::UnboundedSender<ReleaseCheckResult>,
+    /// The results of `check`, which are to be passed to `apply`.
+    pub(super) results: mpsc::UnboundedReceiver<ReleaseCheckResult>,
 }
 
-impl Upgrade {
+impl PeerReleases {
     pub(super) fn new(peers: Arc<GossipPeers>) -> Self {
         let (sender, results) = mpsc::unbounded_channel();
         Self {
             peers,
-            identity: None,
+            key_kind: None,
             upgraded: BTreeMap::new(),
             sender,
             results,
         }
     }
 
-    pub(super) fn identity(&self) -> Option<Identity> {
-        self.identity
+    pub(super) fn key_kind(&self) -> Option<Identity> {
+        self.key_kind
     }
 
     /// Asks the gossip thread for the members' releases.
     pub(super) fn check(&self) {
-        let (peers, sender) = (self.peers.clone(), self.sender.clone());
+        let peers = self.peers.clone();
+        let sender = self.sender.clone();
         task::spawn(async move {
             if let Some(status) = peers.status().await
-                && let Some(identity) = identity_of(&status.snapshot, status.now_ms)
+                && let Some(identity) = common_key_kind(&status.snapshot, status.now_ms)
             {
-                let others = (status.snapshot.members.iter())
-                    .filter(|one| one.member.name != peers.me && !has_gone(one, status.now_ms))
-                    .map(|one| (one.member.name.clone(), one.member.incarnation));
+                let others = status
+                    .snapshot
+                    .members
+                    .iter()
+                    .filter(|member| {
+                        member.member.name != peers.node_name && !has_gone(member, status.now_ms)
+                    })
+                    .map(|member| (member.member.name.clone(), member.member.incarnation));
                 // Ignore the error: the control loop may have ended.
-                let _ = sender.send(Finding::Members(identity, others.collect()));
+                let _ = sender.send(ReleaseCheckResult::Members(identity, others.collect()));
             }
         });
     }
 
-    /// Whether all members read shared timestamps. A node without peers may yet find older ones.
+    /// Whether all members can read WAL records that share timestamps. False for a node without
+    /// peers, because it may yet find peers of older releases.
     pub(super) fn may_share_timestamps(&self) -> bool {
-        !self.upgraded.is_empty() && self.upgraded.values().all(|is| *is == Some(true))
+        !self.upgraded.is_empty()
+            && self
+                .upgraded
+                .values()
+                .all(|is_upgraded| *is_upgraded == Some(true))
     }
 
-    /// Records a result of `check`, and returns whether the identity is new.
-    pub(super) fn set(&mut self, finding: Finding) -> bool {
+    /// Records a result of `check`, and returns whether the kind of target key has changed.
+    pub(super) fn apply(&mut self, finding: ReleaseCheckResult) -> bool {
         match finding {
-            Finding::Members(identity, peers) => {
+            ReleaseCheckResult::Members(identity, peers) => {
                 self.set_peers(peers);
-                self.set_identity(identity)
+                self.set_key_kind(identity)
             }
-            Finding::Answer(run, answer) => {
-                self.upgraded.entry(run).and_modify(|is| *is = answer);
+            ReleaseCheckResult::Response(run, response) => {
+                self.upgraded
+                    .entry(run)
+                    .and_modify(|known| *known = response);
                 false
             }
         }
     }
 
-    fn set_peers(&mut self, runs: BTreeSet<Run>) {
+    fn set_peers(&mut self, runs: BTreeSet<PeerIncarnation>) {
         self.upgraded.retain(|run, _| runs.contains(run));
         for run in runs {
             let known = self.upgraded.entry(run.clone()).or_default();
             if known.is_none() {
                 *known = Some(false);
-                let (peers, sender) = (self.peers.clone(), self.sender.clone());
+                let peers = self.peers.clone();
+                let sender = self.sender.clone();
                 task::spawn(async move {
-                    let answer = is_upgraded(&peers, &run.0).await.ok();
-                    let _ = sender.send(Finding::Answer(run, answer));
+                    let response = is_upgraded(&peers, &run.0).await.ok();
+                    let _ = sender.send(ReleaseCheckResult::Response(run, response));
                 });
             }
         }
     }
 
-    fn set_identity(&mut self, identity: Identity) -> bool {
-        let before = self.identity.replace(identity);
+    fn set_key_kind(&mut self, identity: Identity) -> bool {
+        let before = self.key_kind.replace(identity);
         if before.unwrap_or(Identity::Labels) != identity {
             match identity {
                 Identity::Labels => {
@@ -126,30 +143,34 @@ impl Upgrade {
     }
 }
 
-/// Whether `node` runs a later release than `f3ba5ddf`, which does not know this request.
+/// Whether `node` runs a later release than early 0.1.1, which does not support the request sent
+/// here.
 ///
 /// # Errors
-/// The node does not answer.
+/// The node does not respond.
 pub(super) async fn is_upgraded(peers: &GossipPeers, node: &str) -> Result<bool, String> {
-    match requests::ask(peers, node, (&Request::Destinations, &[]), ASK_TIMEOUT).await {
+    match requests::ask(peers, node, &Request::Destinations, &[], RESPONSE_TIMEOUT).await {
         Ok(IgnoredAny) => Ok(true),
         Err(AskError::Unsupported(_)) => Ok(false),
         Err(error) => Err(error.to_string()),
     }
 }
 
-/// A drained node has left too, but is still heard.
-fn has_gone(one: &MemberStatus, now_ms: i64) -> bool {
-    let is_silent = (one.last_contact_ms).is_none_or(|at_ms| now_ms - at_ms >= HEARD_MS);
-    one.state == MemberState::Dead || (one.state == MemberState::Left && is_silent)
+/// Whether a member is dead, or has left and is silent. A drained node also has the state `Left`,
+/// but still gossips.
+fn has_gone(status: &MemberStatus, now_ms: i64) -> bool {
+    let is_silent = status
+        .last_contact_ms
+        .is_none_or(|at_ms| now_ms - at_ms >= RECENT_CONTACT_MS);
+    status.state == MemberState::Dead || (status.state == MemberState::Left && is_silent)
 }
 
-fn identity_of(snapshot: &Snapshot, now_ms: i64) -> Option<Identity> {
-    let is_old = |one: &MemberStatus| {
-        // Go by the member's entry, which is the same on all nodes, not by whether it answers.
-        let is_active = |at_ms| one.member.stage_at(at_ms).is_active;
-        *one.member.software == *RELEASE_WITH_URL_KEYS
-            && one.state != MemberState::Dead
+fn common_key_kind(snapshot: &Snapshot, now_ms: i64) -> Option<Identity> {
+    let is_old = |status: &MemberStatus| {
+        // Go by the member's entry, which is the same on all nodes, not by whether it responds.
+        let is_active = |at_ms| status.member.stage_at(at_ms).is_active;
+        *status.member.software == *RELEASE_WITH_URL_KEYS
+            && status.state != MemberState::Dead
             && (is_active(now_ms) || is_active(i64::MAX))
     };
     snapshot

@@ -1,7 +1,7 @@
 //! Tests that nodes which publish costs round after round reach even loads and then stop
 //! publishing.
 
-use super::{CHANGE_MS, Learner, Poll};
+use super::{CostEstimator, PUBLISH_INTERVAL_MS, PollContext};
 use crate::control::jobs::tests::{configured, found};
 use proptest::prelude::*;
 use ringscrape_cluster::View;
@@ -60,8 +60,8 @@ impl Fleet {
             *cost >= self.targets[0].1 || self.earlier.as_deref().is_none_or(had)
         });
         let mine: Vec<&(Arc<Target>, f32)> = mine.collect();
-        let logs: f64 = mine.iter().map(|(_, cost)| f64::from(cost.log2())).sum();
-        let usual = (logs / mine.len().max(1) as f64).exp2() as f32;
+        let sum_of_logarithms: f64 = mine.iter().map(|(_, cost)| f64::from(cost.log2())).sum();
+        let usual = (sum_of_logarithms / mine.len().max(1) as f64).exp2() as f32;
         let expensive = mine
             .iter()
             .filter(|(target, cost)| *cost > 2.0 * usual || asked.contains(&target.key.0));
@@ -72,8 +72,8 @@ impl Fleet {
                 samples_per_s: mine.iter().map(|(_, cost)| f64::from(*cost)).sum(),
             }],
             targets: mine.len() as u64,
-            sum_of_logs: logs,
-            expensive: expensive.map(|one| (*one).clone()).collect(),
+            sum_of_logs: sum_of_logarithms,
+            expensive: expensive.map(|target| (*target).clone()).collect(),
         }
     }
 
@@ -95,10 +95,10 @@ impl Fleet {
 
 struct Cluster {
     fleet: Fleet,
-    nodes: BTreeMap<String, (Learner, Stage)>,
+    nodes: BTreeMap<String, (CostEstimator, Stage)>,
     now_ms: i64,
     budget: u32,
-    /// The last view, which takes long to compute.
+    /// Caches the last view, which takes long to compute.
     view: RefCell<Arc<View>>,
 }
 
@@ -131,11 +131,11 @@ impl Cluster {
             heavy: [].into(),
         };
         self.nodes
-            .insert(format!("n{node}"), (Learner::default(), stage));
+            .insert(format!("n{node}"), (CostEstimator::default(), stage));
     }
 
     fn view(&self) -> Arc<View> {
-        let active = |(name, (_, stage)): (&String, &(Learner, Stage))| Active {
+        let active = |(name, (_, stage)): (&String, &(CostEstimator, Stage))| Active {
             name: name.as_str().into(),
             zone: "".into(),
             stage: stage.clone(),
@@ -151,19 +151,19 @@ impl Cluster {
     fn round(&mut self) -> usize {
         let mut published = 0;
         let names: Vec<String> = self.nodes.keys().cloned().collect();
-        self.now_ms += CHANGE_MS;
+        self.now_ms += PUBLISH_INTERVAL_MS;
         for name in names {
             self.now_ms += 1_000;
             let view = self.view();
             let (learner, stage) = self.nodes.get_mut(&name).unwrap();
             learner.observe(&name, &view);
-            let report = self.fleet.report(&view, &name, &learner.asked());
-            let poll = Poll {
+            let report = self.fleet.report(&view, &name, &learner.keys_to_report());
+            let poll = PollContext {
                 me: &name,
                 view: &view,
-                counts: &self.fleet.counts,
+                target_counts: &self.fleet.counts,
                 exists: &|(_, place)| self.fleet.places.contains(&place),
-                budget: self.budget,
+                budget_samples_per_s: self.budget,
                 now_ms: self.now_ms,
             };
             if learner.poll(&[report], &poll) {
@@ -269,7 +269,7 @@ fn equal_costs_are_published_once() {
     assert!(
         view.members()
             .iter()
-            .all(|one| one.stage.heavy.iter().all(|t| !t.is_target()))
+            .all(|active| active.stage.heavy.iter().all(|t| !t.is_target()))
     );
 }
 
@@ -280,7 +280,7 @@ fn a_budget_is_published_at_once_and_respected() {
     let mut cluster = Cluster::new(Fleet::new(&costs), 3);
     cluster.budget = 15_000;
     assert_eq!(
-        *Learner::default().published(15_000).unwrap(),
+        *CostEstimator::default().published(15_000).unwrap(),
         [HeavyTarget::budget(15_000)]
     );
     cluster.settle(8);
@@ -318,7 +318,8 @@ fn small_fleets_of_mixed_costs_come_to_rest() {
                 let mut cluster = Cluster::new(Fleet::new(&costs), nodes);
                 // Some costs are dropped only after ten rounds, so one quiet round proves nothing.
                 let published = Vec::from_iter((0..50).map(|_| {
-                    let (view, published) = (cluster.view(), cluster.round());
+                    let view = cluster.view();
+                    let published = cluster.round();
                     cluster.fleet.earlier = (targets % 2 == 0).then_some(view);
                     published
                 }));

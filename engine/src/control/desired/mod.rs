@@ -4,8 +4,8 @@
 mod routes;
 mod succession;
 
-use super::jobs::{Configured, Jobs, Yielding};
-use ringscrape_config::{Config, Endpoint, ScrapeConfig};
+use super::jobs::{ConfiguredJob, Jobs, YieldRules};
+use ringscrape_config::{Config, EndpointConfig, ScrapeConfig};
 use ringscrape_discovery::Discovery;
 use ringscrape_kubernetes::MonitorJobs;
 use ringscrape_service::apply::{Catalog, CatalogEntry};
@@ -16,21 +16,22 @@ use std::sync::Arc;
 
 /// The jobs and endpoints of all configurations, or of some stored ones.
 #[derive(Default)]
-pub(super) struct Desired {
-    pub(super) jobs: Vec<Configured>,
+pub(super) struct DesiredJobs {
+    pub(super) jobs: Vec<ConfiguredJob>,
     pub(super) scrape_configs: Vec<Arc<ScrapeConfig>>,
     /// The endpoints of stored configurations.
-    pub(super) endpoints: Vec<Arc<Endpoint>>,
+    pub(super) endpoints: Vec<Arc<EndpointConfig>>,
     /// The route (set of endpoints) of each configuration, including the file.
     pub(super) routes: Vec<Arc<Route>>,
 }
 
-impl Desired {
+impl DesiredJobs {
     /// The jobs of the file and of all running stored configurations.
-    pub(super) fn of(config: &Config, catalog: Option<&Catalog>, routes: &mut Routes) -> Self {
+    pub(super) fn of_all(config: &Config, catalog: Option<&Catalog>, routes: &mut Routes) -> Self {
         let mut desired = Self::default();
-        routes.of_file.clone_from(&config.remote_write);
-        let route = routes.of(&config.remote_write);
+        let endpoints = config.endpoints();
+        let route = routes.intern(&endpoints);
+        routes.file_endpoints = endpoints;
         desired.add(None, &config.scrape_configs, route);
         for (name, known) in catalog.iter().flat_map(|catalog| catalog.known()) {
             desired.add_stored(name, known, routes);
@@ -49,24 +50,31 @@ impl Desired {
         desired
     }
 
-    /// Makes `discovery` run these jobs in place of the present ones of the named configurations.
-    pub(super) fn rediscover(&self, names: &[Arc<str>], jobs: &Jobs, discovery: &mut Discovery) {
+    /// Makes `discovery` run these jobs instead of the current jobs of the stored configurations
+    /// `names`.
+    pub(super) fn update_discovery(
+        &self,
+        names: &[Arc<str>],
+        jobs: &Jobs,
+        discovery: &mut Discovery,
+    ) {
         let configs = self.scrape_configs.iter();
         let kept: HashSet<&str> = configs.map(|config| config.job_name.as_str()).collect();
         let gone = jobs.names_of(names).filter(|job| !kept.contains(job));
         discovery.change(&self.scrape_configs, gone);
     }
 
-    /// Adds the jobs found by `kubernetes_monitors`; they send to the file's endpoints.
-    /// A job of the same name in the file or in a stored configuration takes precedence.
+    /// Adds the jobs found by `kubernetes_monitors`; they send to the file's endpoints. A job of
+    /// the same name in the file or in a stored configuration takes precedence.
     ///
-    /// Tells `jobs` whether the objects have been read yet. Returns which jobs yield to theirs.
+    /// Tells `jobs` whether the monitor objects have been read yet. Returns which jobs of the file
+    /// yield their targets to the monitors' jobs.
     pub(super) fn add_monitors(
         &mut self,
         config: &Config,
         monitors: &MonitorJobs,
         jobs: &mut Jobs,
-    ) -> Yielding {
+    ) -> YieldRules {
         let found = monitors.configure(config);
         jobs.set_awaits_monitors(found.is_none() && config.kubernetes_monitors.is_some());
         let mut found = found.unwrap_or_default();
@@ -76,13 +84,13 @@ impl Desired {
                 .all(|other| other.job_name != job.job_name)
         });
         let names = found.iter().map(|job| job.job_name.as_str());
-        let yielding = Yielding::new(config, names);
+        let yielding = YieldRules::new(config, names);
         let numbered = found.iter().zip(config.scrape_configs.len()..);
-        self.jobs.extend(numbered.map(|(job, nth)| Configured {
+        self.jobs.extend(numbered.map(|(job, nth)| ConfiguredJob {
             config: job.clone(),
             route: self.routes[0].clone(),
             stored_in: None,
-            nth,
+            position: nth,
         }));
         self.scrape_configs.extend(found);
         self.scrape_configs
@@ -93,8 +101,8 @@ impl Desired {
     fn add_stored(&mut self, name: &Arc<str>, known: &CatalogEntry, routes: &mut Routes) {
         if let Some(instance) = known.running() {
             let endpoints = instance.endpoints.iter();
-            let endpoints = Vec::from_iter(endpoints.map(|one| routes.resolve(one)));
-            let route = routes.of(&endpoints);
+            let endpoints = Vec::from_iter(endpoints.map(|endpoint| routes.resolve(endpoint)));
+            let route = routes.intern(&endpoints);
             self.endpoints.extend(endpoints);
             self.add(Some(name), &instance.scrape_configs, route);
         }
@@ -102,11 +110,11 @@ impl Desired {
 
     fn add(&mut self, of: Option<&Arc<str>>, configs: &[Arc<ScrapeConfig>], route: Arc<Route>) {
         for (nth, config) in configs.iter().enumerate() {
-            self.jobs.push(Configured {
+            self.jobs.push(ConfiguredJob {
                 config: config.clone(),
                 route: route.clone(),
                 stored_in: of.cloned(),
-                nth,
+                position: nth,
             });
             self.scrape_configs.push(config.clone());
         }
@@ -163,7 +171,8 @@ mod tests {
             format!("{{job_name: {name}, scrape_interval: {interval}m}}")
         };
         let jobs: Vec<String> = jobs.iter().map(job).collect();
-        let (jobs, header) = (jobs.join(", "), format!("{{X-Scope-OrgID: 't{tenant}'}}"));
+        let jobs = jobs.join(", ");
+        let header = format!("{{X-Scope-OrgID: 't{tenant}'}}");
         let text = format!(
             "scrape_configs: [{jobs}]\nremote_write: [{{url: 'http://r/', headers: {header}}}]"
         );
@@ -177,12 +186,14 @@ mod tests {
             messages.extend(
                 removed
                     .iter()
-                    .map(|one| format!("{} {:?}", one.key, one.series)),
+                    .map(|removal| format!("{} {:?}", removal.key, removal.series)),
             );
-            messages.extend(added.iter().map(|one| {
-                let (key, endpoints) = (one.target.key.0, &one.route.endpoints);
-                let interval_ms = one.target.interval_ms;
-                let (forced, slots) = (&one.forced_error, &one.slots);
+            messages.extend(added.iter().map(|assignment| {
+                let key = assignment.target.key.0;
+                let endpoints = &assignment.route.endpoints;
+                let interval_ms = assignment.target.interval_ms;
+                let forced = &assignment.forced_error;
+                let slots = &assignment.slots;
                 format!("{key} {interval_ms} {endpoints:?} {forced:?} {slots:?}")
             }));
         }
@@ -212,84 +223,91 @@ mod tests {
         configs.by_name.insert(one.name.clone(), one.into());
         catalog.take(&configs);
         ringscrape_config::remote_write::succeed(&before.remote_write, &mut config.remote_write);
-        let desired = Desired::of(&config, Some(&catalog), &mut Routes::default());
+        let desired = DesiredJobs::of_all(&config, Some(&catalog), &mut Routes::default());
         assert_eq!(*desired.jobs[0].route.endpoints, ["n [backlog 2]".into()]);
     }
 
     proptest! {
-        /// Applying only the changed configurations has the same effect as applying all.
-        #[test]
-        fn an_update_equals_a_rebuild(steps in prop::collection::vec(step(), 1..25)) {
-            let file = "scraping_service: {enabled: true, kvstore: {store: local}}\n\
-                        scrape_configs: [{job_name: own}, {job_name: too}]\n\
-                        remote_write: [{url: 'http://f/'}]";
-            let config = Config::parse(Path::new("/r.yml"), file, &|_| None).unwrap();
-            let settings = config.scraping_service.clone().unwrap();
-            let mut catalog = Catalog::new(InstanceRules::new(&config, &settings, BTreeMap::new()));
-            let mut configs = Configs::default();
-            let (mut part, mut all) = (Jobs::new(2), Jobs::new(2));
-            let (mut routes, mut all_routes) = (Routes::default(), Routes::default());
-            let mut sources = BTreeMap::new();
-            let first = Desired::of(&config, Some(&catalog), &mut routes);
-            for jobs in [&mut part, &mut all] {
-                jobs.apply(&first.jobs, TARGETS_MAX, 0);
-            }
-            let named = |config: &Arc<ScrapeConfig>| (config.job_name.clone(), config.clone());
-            sources.extend(first.scrape_configs.iter().map(named));
-            for (now_ms, step) in (1..).map(|n| n * 700).zip(steps) {
-                let (of_part, of_all) = match step {
-                    Step::Put(name, mut jobs, interval, tenant) => {
-                        jobs.sort_unstable();
-                        jobs.dedup();
-                        configs.revision += 1;
-                        let one = stored(name, &jobs, interval, tenant, configs.revision);
-                        match jobs.is_empty() {
-                            true => drop(configs.by_name.remove(&one.name)),
-                            false => drop(configs.by_name.insert(one.name.clone(), one.into())),
+            /// Applying only the changed configurations has the same effect as applying all.
+            #[test]
+            fn an_update_equals_a_rebuild(steps in prop::collection::vec(step(), 1..25)) {
+                let file = "scraping_service: {enabled: true, kvstore: {store: local}}\n\
+                            scrape_configs: [{job_name: own}, {job_name: too}]\n\
+                            remote_write: [{url: 'http://f/'}]";
+                let config = Config::parse(Path::new("/r.yml"), file, &|_| None).unwrap();
+                let settings = config.scraping_service.clone().unwrap();
+                let mut catalog =
+                    Catalog::new(InstanceRules::new(&config, &settings, BTreeMap::new()));
+                let mut configs = Configs::default();
+                let mut part = Jobs::new(2);
+    let mut all = Jobs::new(2);
+                let mut routes = Routes::default();
+    let mut all_routes = Routes::default();
+                let mut sources = BTreeMap::new();
+                let first = DesiredJobs::of_all(&config, Some(&catalog), &mut routes);
+                for jobs in [&mut part, &mut all] {
+                    jobs.apply(&first.jobs, TARGETS_MAX, 0);
+                }
+                let named = |config: &Arc<ScrapeConfig>| (config.job_name.clone(), config.clone());
+                sources.extend(first.scrape_configs.iter().map(named));
+                for (now_ms, step) in (1..).map(|n| n * 700).zip(steps) {
+                    let (of_part, of_all) = match step {
+                        Step::Put(name, mut jobs, interval, tenant) => {
+                            jobs.sort_unstable();
+                            jobs.dedup();
+                            configs.revision += 1;
+                            let stored_config =
+                                stored(name, &jobs, interval, tenant, configs.revision);
+                            match jobs.is_empty() {
+                                true => drop(configs.by_name.remove(&stored_config.name)),
+                                false => drop(configs.by_name
+                                    .insert(stored_config.name.clone(), stored_config.into())),
+                            }
+                            let changed = catalog.take(&configs);
+                            let some = DesiredJobs::of_stored(&catalog, &changed, &mut routes);
+                            for job in part.names_of(&changed) {
+                                sources.remove(job);
+                            }
+                            sources.extend(some.scrape_configs.iter().map(named));
+                            let of_part = part.apply_stored(&changed, &some.jobs, now_ms);
+                            routes.drop_unused();
+                            let desired =
+                                DesiredJobs::of_all(&config, Some(&catalog), &mut all_routes);
+                            let of_all = all.apply(&desired.jobs, TARGETS_MAX, now_ms);
+                            let expected = desired.scrape_configs.iter().map(named);
+                            prop_assert_eq!(&sources, &expected.collect::<BTreeMap<_, _>>());
+                            (of_part, of_all)
                         }
-                        let changed = catalog.take(&configs);
-                        let some = Desired::of_stored(&catalog, &changed, &mut routes);
-                        for job in part.names_of(&changed) {
-                            sources.remove(job);
+                        Step::Discovered(job, n) => {
+                            let update = || found(JOBS[job], n);
+                            (part.update(update(), now_ms), all.update(update(), now_ms))
                         }
-                        sources.extend(some.scrape_configs.iter().map(named));
-                        let of_part = part.apply_stored(&changed, &some.jobs, now_ms);
-                        routes.sweep();
-                        let desired = Desired::of(&config, Some(&catalog), &mut all_routes);
-                        let of_all = all.apply(&desired.jobs, TARGETS_MAX, now_ms);
-                        let expected = desired.scrape_configs.iter().map(named);
-                        prop_assert_eq!(&sources, &expected.collect::<BTreeMap<_, _>>());
-                        (of_part, of_all)
-                    }
-                    Step::Discovered(job, n) => {
-                        let update = || found(JOBS[job], n);
-                        (part.update(update(), now_ms), all.update(update(), now_ms))
-                    }
-                    Step::Nodes(nodes) => {
-                        let timeline = timeline(nodes, &part, now_ms);
-                        let of_part = part.set_timeline(timeline.clone(), now_ms);
-                        (of_part, all.set_timeline(timeline, now_ms))
-                    }
-                };
-                prop_assert_eq!(messages(of_part), messages(of_all));
-                prop_assert_eq!(part.names(), all.names());
-                prop_assert_eq!(part.job_versions(), all.job_versions());
-                let figures = |jobs: &Jobs| -> Vec<(String, usize)> {
-                    let figures = jobs.figures().into_iter();
-                    let mut figures: Vec<_> = figures.map(|one| (one.name, one.active)).collect();
-                    figures.sort_unstable();
-                    figures
-                };
-                prop_assert_eq!(figures(&part), figures(&all));
-                for name in ["c0", "c1", "c2", "c3"] {
-                    let keys = |jobs: &Jobs| {
-                        let mut keys: Vec<u64> = jobs.keys_of(name).collect();
-                        keys.sort_unstable();
-                        keys
+                        Step::Nodes(nodes) => {
+                            let timeline = timeline(nodes, &part, now_ms);
+                            let of_part = part.set_timeline(timeline.clone(), now_ms);
+                            (of_part, all.set_timeline(timeline, now_ms))
+                        }
                     };
-                    prop_assert_eq!(keys(&part), keys(&all));
+                    prop_assert_eq!(messages(of_part), messages(of_all));
+                    prop_assert_eq!(part.names(), all.names());
+                    prop_assert_eq!(part.job_versions(), all.job_versions());
+                    let stats = |jobs: &Jobs| -> Vec<(String, usize)> {
+                        let stats = jobs.stats().into_iter();
+                        let mut stats: Vec<_> =
+                            stats.map(|job_stats| (job_stats.name, job_stats.active)).collect();
+                        stats.sort_unstable();
+                        stats
+                    };
+                    prop_assert_eq!(stats(&part), stats(&all));
+                    for name in ["c0", "c1", "c2", "c3"] {
+                        let keys = |jobs: &Jobs| {
+                            let mut keys: Vec<u64> = jobs.keys_of(name).collect();
+                            keys.sort_unstable();
+                            keys
+                        };
+                        prop_assert_eq!(keys(&part), keys(&all));
+                    }
                 }
             }
         }
-    }
 }

@@ -5,7 +5,7 @@
 
 use crate::storage::{read_json, replace_file};
 use crate::task;
-use ringscrape_config::Endpoint;
+use ringscrape_config::EndpointConfig;
 use ringscrape_remote_write::internal::Form;
 use ringscrape_remote_write::post::Poster;
 use ringscrape_remote_write::{Compression, Message};
@@ -19,11 +19,11 @@ use tracing::warn;
 /// The file's name in the storage directory.
 const FILE: &str = "endpoints.json";
 /// After this time the protocol is negotiated again, in case the receiver was upgraded.
-const KEPT_MS: i64 = 30 * 24 * 3_600_000;
+const RENEGOTIATE_AFTER_MS: i64 = 30 * 24 * 3_600_000;
 
 /// The protocol that one endpoint accepts.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
-struct Accepted {
+struct AcceptedProtocol {
     remote_write_2: bool,
     zstd: bool,
     since_ms: i64,
@@ -31,33 +31,33 @@ struct Accepted {
 
 /// The content of `endpoints.json`: each endpoint's accepted protocol, under the string that
 /// [`key`] makes from its settings.
-type Saved = BTreeMap<String, Accepted>;
+type SavedProtocols = BTreeMap<String, AcceptedProtocol>;
 
 /// The negotiated protocol of every endpoint.
 #[derive(Debug, Default)]
-pub(super) struct Forms {
-    known: Saved,
+pub(super) struct NegotiatedProtocols {
+    at_startup: SavedProtocols,
     updates: Option<mpsc::UnboundedSender<(String, Form)>>,
 }
 
-impl Forms {
+impl NegotiatedProtocols {
     /// Reads the file and starts the task that updates it.
     pub(super) fn open(storage_path: &Path) -> Self {
         let path = storage_path.join(FILE);
-        let mut known: Saved = read_json(&path);
-        let oldest_ms = clock::now_ms() - KEPT_MS;
+        let mut known: SavedProtocols = read_json(&path);
+        let oldest_ms = clock::now_ms() - RENEGOTIATE_AFTER_MS;
         known.retain(|_, accepted| accepted.since_ms > oldest_ms);
         let (updates, accepted) = mpsc::unbounded_channel();
         task::spawn(save_updates(path, known.clone(), accepted));
         Self {
-            known,
+            at_startup: known,
             updates: Some(updates),
         }
     }
 
     /// The protocol that an endpoint accepted before this start.
-    pub(super) fn of(&self, endpoint: &Endpoint) -> Option<Form> {
-        let accepted = self.known.get(&key(endpoint))?;
+    pub(super) fn saved_protocol(&self, endpoint: &EndpointConfig) -> Option<Form> {
+        let accepted = self.at_startup.get(&key(endpoint))?;
         Some(Form {
             message: match accepted.remote_write_2 {
                 true => Message::V2,
@@ -72,27 +72,33 @@ impl Forms {
 
     /// Subscribes to the protocol that `poster`, the endpoint's sending task, negotiates with the
     /// receiver.
-    pub(super) fn subscribe(&self, endpoint: &Endpoint, poster: &mut Poster) {
+    pub(super) fn subscribe(&self, endpoint: &EndpointConfig, poster: &mut Poster) {
         if let Some(updates) = &self.updates {
-            poster.tell_form(key(endpoint), self.of(endpoint), updates.clone());
+            poster.tell_form(
+                key(endpoint),
+                self.saved_protocol(endpoint),
+                updates.clone(),
+            );
         }
     }
 }
 
 /// An endpoint's key in the file: the settings that affect negotiation, without credentials.
-fn key(endpoint: &Endpoint) -> String {
-    let (message, compression) = (endpoint.protobuf_message, endpoint.compression);
-    let (identity, url) = (&endpoint.identity, endpoint.display_url());
+fn key(endpoint: &EndpointConfig) -> String {
+    let message = endpoint.protobuf_message;
+    let compression = endpoint.compression;
+    let identity = &endpoint.identity;
+    let url = endpoint.display_url();
     format!("{identity} {url} {message:?} {compression:?}")
 }
 
 async fn save_updates(
     path: PathBuf,
-    mut all: Saved,
+    mut all: SavedProtocols,
     mut updates: mpsc::UnboundedReceiver<(String, Form)>,
 ) {
     while let Some((key, form)) = updates.recv().await {
-        let accepted = Accepted {
+        let accepted = AcceptedProtocol {
             remote_write_2: form.message == Message::V2,
             zstd: form.compression == Compression::Zstd,
             since_ms: clock::now_ms(),
@@ -115,18 +121,18 @@ mod tests {
     use ringscrape_config::Config;
     use std::sync::Arc;
 
-    fn endpoint(settings: &str) -> Arc<Endpoint> {
+    fn endpoint(settings: &str) -> Arc<EndpointConfig> {
         let text = format!("remote_write: [{{url: 'http://u:secret@r/'{settings}}}]");
         let config = Config::parse(Path::new("/r.yml"), &text, &|_| None).unwrap();
-        config.remote_write[0].clone()
+        config.endpoints()[0].clone()
     }
 
     #[tokio::test]
     async fn what_was_learned_is_there_after_a_restart_with_the_same_settings() {
         let dir = tempfile::tempdir().unwrap();
-        let forms = Forms::open(dir.path());
+        let forms = NegotiatedProtocols::open(dir.path());
         let same = endpoint("");
-        assert_eq!(forms.of(&same), None);
+        assert_eq!(forms.saved_protocol(&same), None);
         let form = Form::v1(Compression::Snappy);
         let updates = forms.updates.as_ref().unwrap();
         updates.send((key(&same), form)).unwrap();
@@ -135,10 +141,13 @@ mod tests {
             tokio::task::yield_now().await;
         }
         assert!(!std::fs::read_to_string(&file).unwrap().contains("secret"));
-        let next = Forms::open(dir.path());
-        assert_eq!(next.of(&same), Some(form));
-        assert_eq!(next.of(&endpoint(", compression: zstd")), None);
+        let next = NegotiatedProtocols::open(dir.path());
+        assert_eq!(next.saved_protocol(&same), Some(form));
+        assert_eq!(next.saved_protocol(&endpoint(", compression: zstd")), None);
         std::fs::write(&file, "{").unwrap();
-        assert_eq!(Forms::open(dir.path()).of(&same), None);
+        assert_eq!(
+            NegotiatedProtocols::open(dir.path()).saved_protocol(&same),
+            None
+        );
     }
 }

@@ -1,12 +1,12 @@
-//! Makes a `Poster`, which sends the HTTP requests, for each remote-write endpoint, and gives each
-//! shard its part of it.
+//! Creates a `Poster`, which sends the HTTP requests, for each remote-write endpoint, and gives
+//! each shard its own sending task and channels for that endpoint.
 
 mod forms;
-pub(super) mod log_sender;
+pub(super) mod wal_sender;
 
 use super::shards::ShardLinks;
-use forms::Forms;
-use ringscrape_config::Endpoint;
+use forms::NegotiatedProtocols;
+use ringscrape_config::EndpointConfig;
 use ringscrape_remote_write::post::{PostError, Poster};
 use ringscrape_shard::internal::{Channel, Link};
 use std::collections::{HashMap, HashSet};
@@ -23,43 +23,43 @@ const REQUESTS_WAITING_MAX: usize = 16;
 const LINGER_MS: i64 = 10 * 60_000;
 
 /// The endpoints, with a `Poster` for each that is new or has changed.
-type Wanted = Vec<(Arc<Endpoint>, Option<Poster>)>;
-type Prepare = Box<dyn Fn(&Endpoint, &mut Poster) + Send>;
+type EndpointPosters = Vec<(Arc<EndpointConfig>, Option<Poster>)>;
+type PosterHook = Box<dyn Fn(&EndpointConfig, &mut Poster) + Send>;
 
 /// The endpoints that have a running task that sends their requests.
 #[derive(Default)]
 pub(super) struct Endpoints {
-    in_force: Vec<Arc<Endpoint>>,
+    in_force: Vec<Arc<EndpointConfig>>,
     /// The endpoints of stored configurations, by identity. One that no configuration uses any more
     /// also has the time at which it is dropped.
-    stored: HashMap<String, (Arc<Endpoint>, Option<i64>)>,
+    stored: HashMap<String, (Arc<EndpointConfig>, Option<i64>)>,
     /// Whether the endpoints and their channels have been sent to the shards at least once.
     has_sent_links: bool,
-    forms: Forms,
-    prepare: Option<Prepare>,
+    protocols: NegotiatedProtocols,
+    poster_hook: Option<PosterHook>,
 }
 
 impl Endpoints {
     /// Creates an empty set. The protocol that each endpoint accepts is saved in `storage_path`.
     pub(super) fn new(storage_path: &Path) -> Self {
         Self {
-            forms: Forms::open(storage_path),
+            protocols: NegotiatedProtocols::open(storage_path),
             ..Self::default()
         }
     }
 
     /// The endpoints that have a running task that sends their requests.
-    pub(super) fn in_force(&self) -> &[Arc<Endpoint>] {
+    pub(super) fn in_force(&self) -> &[Arc<EndpointConfig>] {
         &self.in_force
     }
 
     /// Calls `prepare` with each new `Poster` (the task that sends an endpoint's requests) before
     /// it starts.
-    pub(super) fn prepare_with(
+    pub(super) fn set_poster_hook(
         &mut self,
-        prepare: impl Fn(&Endpoint, &mut Poster) + Send + 'static,
+        prepare: impl Fn(&EndpointConfig, &mut Poster) + Send + 'static,
     ) {
-        self.prepare = Some(Box::new(prepare));
+        self.poster_hook = Some(Box::new(prepare));
     }
 
     /// Makes a sending task for each of the shards for each new or changed endpoint; a replaced
@@ -70,13 +70,13 @@ impl Endpoints {
     /// An endpoint in `file` is unusable. Nothing has changed.
     pub(super) fn apply(
         &mut self,
-        file: &[Arc<Endpoint>],
-        stored: &[Arc<Endpoint>],
+        file: &[Arc<EndpointConfig>],
+        stored: &[Arc<EndpointConfig>],
         shard_count: usize,
         now_ms: i64,
     ) -> Result<Option<Vec<ShardLinks>>, PostError> {
         let before = self.in_force.clone();
-        let known: HashMap<&str, &Arc<Endpoint>> = before
+        let known: HashMap<&str, &Arc<EndpointConfig>> = before
             .iter()
             .map(|endpoint| (endpoint.identity.as_str(), endpoint))
             .collect();
@@ -85,22 +85,27 @@ impl Endpoints {
                 && !file
                     .iter()
                     .chain(stored)
-                    .any(|one| one.identity == *identity)
+                    .any(|endpoint| endpoint.identity == *identity)
         };
-        // An heir's queues begin anew, which takes new channels.
-        let poster = |endpoint: &Arc<Endpoint>| match known.get(endpoint.identity.as_str()) {
+        // An endpoint that takes over another endpoint's backlog restarts its queues, which needs
+        // new channels and so a new `Poster`.
+        let poster = |endpoint: &Arc<EndpointConfig>| match known.get(endpoint.identity.as_str()) {
             Some(have) if *have == endpoint && !have.former_identities.iter().any(is_ending) => {
                 Ok(None)
             }
-            _ => Poster::new(endpoint, env!("CARGO_PKG_VERSION")).map(Some),
+            _ => Poster::for_endpoint(endpoint, env!("CARGO_PKG_VERSION")).map(Some),
         };
         let mut wanted = Vec::with_capacity(file.len() + stored.len());
         for endpoint in file {
             wanted.push((endpoint.clone(), poster(endpoint)?));
         }
-        let of_file: HashSet<&str> = file.iter().map(|one| one.identity.as_str()).collect();
-        self.keep(stored, &of_file, now_ms);
-        let mut kept: Vec<&Arc<Endpoint>> = self.stored.values().map(|(one, _)| one).collect();
+        let of_file: HashSet<&str> = file
+            .iter()
+            .map(|endpoint| endpoint.identity.as_str())
+            .collect();
+        self.update_stored(stored, &of_file, now_ms);
+        let mut kept: Vec<&Arc<EndpointConfig>> =
+            self.stored.values().map(|(endpoint, _)| endpoint).collect();
         kept.sort_unstable_by(|a, b| a.identity.cmp(&b.identity));
         for endpoint in kept {
             match poster(endpoint) {
@@ -112,36 +117,43 @@ impl Endpoints {
         if is_same && wanted.len() == before.len() && self.has_sent_links {
             return Ok(None);
         }
-        Ok(Some(self.link(wanted, shard_count)))
+        Ok(Some(self.create_links(wanted, shard_count)))
     }
 
-    /// A new `Poster` for each endpoint, with which `link` can serve new shards.
+    /// Creates a new `Poster` for each endpoint, so that `create_links` can connect new shards.
     ///
     /// # Errors
     /// An endpoint has become unusable.
-    pub(super) fn renewed(&self) -> Result<Wanted, PostError> {
-        let poster = |one: &Endpoint| Poster::new(one, env!("CARGO_PKG_VERSION"));
-        let renew = |one: &Arc<Endpoint>| Ok((one.clone(), Some(poster(one)?)));
+    pub(super) fn new_posters(&self) -> Result<EndpointPosters, PostError> {
+        let poster =
+            |endpoint: &EndpointConfig| Poster::for_endpoint(endpoint, env!("CARGO_PKG_VERSION"));
+        let renew =
+            |endpoint: &Arc<EndpointConfig>| Ok((endpoint.clone(), Some(poster(endpoint)?)));
         self.in_force.iter().map(renew).collect()
     }
 
-    pub(super) fn link(&mut self, wanted: Wanted, shard_count: usize) -> Vec<ShardLinks> {
+    /// Puts the `wanted` endpoints in force, and returns each shard's links to them.
+    pub(super) fn create_links(
+        &mut self,
+        wanted: EndpointPosters,
+        shard_count: usize,
+    ) -> Vec<ShardLinks> {
         self.has_sent_links = true;
         self.in_force.clear();
         let mut links = Vec::from_iter((0..shard_count).map(|_| ShardLinks::default()));
         for (endpoint, poster) in wanted {
             let channels = poster.map(|mut poster| {
-                self.forms.subscribe(&endpoint, &mut poster);
-                if let Some(prepare) = &self.prepare {
+                self.protocols.subscribe(&endpoint, &mut poster);
+                if let Some(prepare) = &self.poster_hook {
                     prepare(&endpoint, &mut poster);
                 }
-                share_out(poster, &mut links)
+                split_among_shards(poster, &mut links)
             });
             let mut channels = channels.map(Vec::into_iter);
             for (shard, _) in &mut links {
                 let channel = channels.as_mut().and_then(Iterator::next);
                 shard.push(Link {
-                    form: self.forms.of(&endpoint),
+                    form: self.protocols.saved_protocol(&endpoint),
                     endpoint: endpoint.clone(),
                     channel,
                 });
@@ -154,7 +166,12 @@ impl Endpoints {
     /// Records `wanted` as the endpoints that stored configurations use. Other recorded endpoints
     /// are dropped after `LINGER_MS`, or at once if the configuration file has them too
     /// (`of_file`).
-    fn keep(&mut self, wanted: &[Arc<Endpoint>], of_file: &HashSet<&str>, now_ms: i64) {
+    fn update_stored(
+        &mut self,
+        wanted: &[Arc<EndpointConfig>],
+        of_file: &HashSet<&str>,
+        now_ms: i64,
+    ) {
         for (_, until_ms) in self.stored.values_mut() {
             until_ms.get_or_insert(now_ms + LINGER_MS);
         }
@@ -172,8 +189,8 @@ impl Endpoints {
     }
 }
 
-/// Warns a cluster's node that is configured like one of a pair of Prometheus servers.
-pub(super) fn warn_of_replica_label(endpoint: &Endpoint) {
+/// Warns if a cluster node has a `__replica__` label, as one of a pair of Prometheus servers would.
+pub(super) fn warn_of_replica_label(endpoint: &EndpointConfig) {
     if endpoint
         .external_labels
         .iter()
@@ -188,20 +205,24 @@ pub(super) fn warn_of_replica_label(endpoint: &Endpoint) {
     }
 }
 
-/// Gives each shard a task that sends its requests to an endpoint. The task ends when the shard
-/// has dropped the returned channel to it.
-fn share_out(poster: Poster, shards: &mut [ShardLinks]) -> Vec<Channel> {
-    let (replies, answers): (_, Vec<_>) = shards.iter().map(|_| mpsc::unbounded_channel()).unzip();
+/// Gives each shard a task that sends its requests to one endpoint, and returns each shard's
+/// channel to its task. The task ends when the shard drops that channel.
+fn split_among_shards(poster: Poster, shards: &mut [ShardLinks]) -> Vec<Channel> {
+    let (replies, responses): (_, Vec<_>) =
+        shards.iter().map(|_| mpsc::unbounded_channel()).unzip();
     let poster = poster.share(replies);
-    let give = |(shard, ((_, posters), answers)): (_, (&mut ShardLinks, _))| {
+    let give = |(shard, ((_, posters), responses)): (_, (&mut ShardLinks, _))| {
         let (requests, received) = mpsc::channel(REQUESTS_WAITING_MAX);
         posters.push(poster.for_shard(shard, received));
         let requests = Box::new(requests);
-        Channel { requests, answers }
+        Channel {
+            requests,
+            responses,
+        }
     };
     shards
         .iter_mut()
-        .zip(answers)
+        .zip(responses)
         .enumerate()
         .map(give)
         .collect()
@@ -212,14 +233,14 @@ mod tests {
     use super::*;
     use ringscrape_config::Config;
 
-    fn endpoints(urls: &[&str]) -> Vec<Arc<Endpoint>> {
+    fn endpoints(urls: &[&str]) -> Vec<Arc<EndpointConfig>> {
         let list: Vec<String> = urls
             .iter()
             .map(|url| format!("{{url: 'http://{url}/'}}"))
             .collect();
         let text = format!("remote_write: [{}]", list.join(", "));
         let config = Config::parse(Path::new("/r.yml"), &text, &|_| None).unwrap();
-        config.remote_write
+        config.endpoints()
     }
 
     fn names(links: &[ShardLinks]) -> Vec<(String, bool)> {
@@ -230,9 +251,10 @@ mod tests {
     #[tokio::test]
     async fn unchanged_endpoints_keep_their_channels_and_stored_ones_linger() {
         let mut all = Endpoints::default();
-        let (file, stored) = (endpoints(&["f"]), endpoints(&["a", "b"]));
+        let file = endpoints(&["f"]);
+        let stored = endpoints(&["a", "b"]);
         let mut apply =
-            |stored: &[Arc<Endpoint>], now_ms| all.apply(&file, stored, 1, now_ms).unwrap();
+            |stored: &[Arc<EndpointConfig>], now_ms| all.apply(&file, stored, 1, now_ms).unwrap();
         let url = |name: &str, is_new| (format!("http://{name}/"), is_new);
         let first = apply(&stored, 0).unwrap();
         assert_eq!(

@@ -1,13 +1,13 @@
-//! Keeps the versions of one job's settings and their targets, and computes the assignments and
-//! removals that bring the shards in line with them and with the cluster's ownership.
+//! Keeps the versions of one job's settings and their targets. Computes the assignments and
+//! removals that the shards need to match those targets and the cluster's target ownership.
 //!
-//! Only the targets that may have changed are checked. If they are many, that takes several turns
-//! of the control loop, which all use the time of the first.
+//! Only the targets that may have changed are checked. If there are many, that takes several
+//! iterations of the control loop, which all use the time of the first iteration.
 
-use super::sent::Sent;
-use super::successors::Gone;
-use super::update::{Origin, Update};
-use super::version::{Basis, FoundKeys, Version};
+use super::sent::SentAssignments;
+use super::successors::RemovedTarget;
+use super::update::{DiscoveryUpdate, Origin};
+use super::version::{JobSettingsVersion, RelabelInput, TargetKeys};
 use ringscrape_assignment::{JobVersions, Ownership, VersionSlots, shard_of};
 use ringscrape_cluster::member::{JobId, JobVersion};
 use ringscrape_cluster::timeline::JobTimeline;
@@ -16,7 +16,7 @@ use ringscrape_config::ScrapeConfig;
 use ringscrape_discovery::TargetGroup;
 use ringscrape_model::labels::Labels;
 use ringscrape_shard::internal::{CompactAssignment, Ending, ForcedError, OwnSlots, Removal};
-use ringscrape_target::{CompactTarget, Identity, Prepared, TargetSet};
+use ringscrape_target::{CompactTarget, Identity, PreparedUpdate, TargetSet};
 use ringscrape_wal::definition::Route;
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
@@ -28,14 +28,14 @@ pub(in crate::control) type Change = Vec<(Vec<Removal>, Vec<CompactAssignment>)>
 
 /// A job with its endpoints and the configuration that defines it.
 #[derive(Debug, Clone)]
-pub(in crate::control) struct Configured {
+pub(in crate::control) struct ConfiguredJob {
     pub(in crate::control) config: Arc<ScrapeConfig>,
     /// The endpoints that receive the job's samples; the same `Arc` while they do not change.
     pub(in crate::control) route: Arc<Route>,
     /// The stored configuration that defines the job; `None` if the file does.
     pub(in crate::control) stored_in: Option<Arc<str>>,
     /// The job's position in its stored configuration or in the file; jobs are shown in this order.
-    pub(in crate::control) nth: usize,
+    pub(in crate::control) position: usize,
 }
 
 /// A configured job, or a removed one whose targets are still scraped.
@@ -46,40 +46,42 @@ pub(super) struct Job {
     /// The discovered labels of the targets that peers have lent, by key.
     pub(super) borrowed: BTreeMap<u64, Labels>,
     origin: Origin,
-    /// Whether every discovery source of the job has answered at least once.
+    /// Whether every discovery source of the job has responded at least once.
     is_complete: bool,
-    /// Whether all sources had answered in the last update.
+    /// Whether all sources had responded in the last update.
     was_complete: bool,
-    /// Whether the shards have also been sent this node's part of those answers.
-    pub(super) has_answered: bool,
+    /// Whether all sources have responded, and the shards have been sent the resulting assignments.
+    pub(super) has_responded: bool,
     /// Versions of the job's settings, oldest first and never empty. The last is the configured
-    /// one, unless that is `awaited`; older ones stay in use until the cluster switches over.
-    pub(super) versions: Vec<Version>,
-    /// Settings with other sources and other rules, which wait for the answer of those sources.
-    awaited: Option<Version>,
+    /// version, unless that is still `pending_version`. Older versions stay in use until the
+    /// cluster switches over.
+    pub(super) versions: Vec<JobSettingsVersion>,
+    /// New settings that change both the discovery sources and the relabelling rules. They take
+    /// effect when the new sources have responded.
+    pending_version: Option<JobSettingsVersion>,
     pub(super) is_removed: bool,
-    pub(super) sent: Sent,
-    /// The targets that have gone since `Jobs` last took them from here.
-    pub(super) gone: Vec<Gone>,
-    unchecked: Unchecked,
+    pub(super) assignments: SentAssignments,
+    /// The targets that have disappeared since `Jobs` last emptied this list.
+    pub(super) removed_targets: Vec<RemovedTarget>,
+    unchecked: UncheckedKeys,
     /// The stored configuration that defines the job; `None` if the file does.
     pub(super) stored_in: Option<Arc<str>>,
     /// The job's position in its stored configuration or in the file.
-    pub(super) nth: usize,
+    pub(super) position: usize,
     /// The error with which every scrape fails while its stored configuration has too many targets.
     pub(super) limit_error: Option<ForcedError>,
     /// Whether the job's endpoints or `limit_error` have changed, so that all assignments must be
     /// sent again.
-    resends_all: bool,
+    must_resend_all: bool,
     pub(super) route: Arc<Route>,
     has_warned_of_loopback: bool,
     pub(super) has_had_targets: bool,
-    pub(super) syncs: Syncs,
+    pub(super) sync_stats: SyncStats,
 }
 
 /// Totals over all the times that a job's targets were built from discovery results.
 #[derive(Debug, Clone, Copy, Default)]
-pub(in crate::control) struct Syncs {
+pub(in crate::control) struct SyncStats {
     pub(in crate::control) count: u64,
     /// Total build time, including relabelling done in advance.
     pub(in crate::control) time: Duration,
@@ -89,36 +91,36 @@ pub(in crate::control) struct Syncs {
 
 /// A discovery update's targets, relabelled in advance.
 #[derive(Default)]
-pub(super) struct Relabelled {
-    /// For each version of the job's settings, with its hash.
-    pub(super) versions: Vec<(u64, Prepared)>,
+pub(super) struct RelabelledTargets {
+    /// The settings hash and the relabelled targets for each version of the job's settings.
+    pub(super) versions: Vec<(u64, PreparedUpdate)>,
     pub(super) took: Duration,
 }
 
 /// The keys of the targets whose assignments may be out of date. They are checked in the order of
 /// the fields, so a target is removed before the one that continues its series is added.
 #[derive(Default)]
-struct Unchecked {
-    /// Whether all are, and have yet to be listed.
-    is_all: bool,
+struct UncheckedKeys {
+    /// Whether all targets need a check, and their keys have yet to be listed.
+    includes_all: bool,
     /// Whether the shards may have targets that no version has any more.
-    may_have_gone: bool,
-    /// Those that the shards had, of which only the ones that have gone need a check.
-    sent: Vec<u64>,
+    may_have_removals: bool,
+    /// The keys that the shards had. Only those that no version has any more need a check here.
+    assigned: Vec<u64>,
     changed: VecDeque<u64>,
-    /// Those of each version of the job's settings. They are in the order in which the targets lie
-    /// in memory, so that replacing them leaves no scattered gaps.
-    found: Vec<FoundKeys>,
-    /// Whether only a discovery update that follows a complete one has changed them, so that a
-    /// target that the shards lack has just come into being.
-    are_new: bool,
-    /// The time for which they are checked.
+    /// The keys of each version of the job's settings. They are in the order in which the targets
+    /// lie in memory, so that replacing the targets does not fragment it.
+    by_version: Vec<TargetKeys>,
+    /// Whether the only cause of these changes is a discovery update that follows a complete one. A
+    /// target that the shards do not have yet is then really new, and had no previous owner.
+    are_targets_new: bool,
+    /// The time at which ownership is evaluated for all these keys.
     now_ms: i64,
 }
 
-impl Unchecked {
+impl UncheckedKeys {
     fn add(&mut self, keys: Vec<u64>) {
-        self.are_new = false;
+        self.are_targets_new = false;
         match self.changed.is_empty() {
             true => self.changed = keys.into(),
             false => self.changed.extend(keys),
@@ -126,22 +128,27 @@ impl Unchecked {
     }
 
     fn add_all(&mut self) {
-        (self.is_all, self.may_have_gone, self.are_new) = (true, true, false);
+        self.includes_all = true;
+        self.may_have_removals = true;
+        self.are_targets_new = false;
     }
 
     fn is_empty(&self) -> bool {
-        let has_found = self.found.iter().any(|keys| !keys.0.is_empty());
-        self.sent.is_empty() && self.changed.is_empty() && !has_found
+        let has_found = self.by_version.iter().any(|keys| !keys.0.is_empty());
+        self.assigned.is_empty() && self.changed.is_empty() && !has_found
     }
 
-    /// Takes the next key. Returns `None` if it needs no check, because it comes again.
-    fn next(&mut self, versions: &[Version]) -> Option<u64> {
-        let is_in = |some: &[Version], key| some.iter().any(|one| one.found.contains(key));
-        if let Some(key) = self.sent.pop() {
+    /// Takes the next key. Returns `None` for a duplicate, which is checked as part of another
+    /// list.
+    fn next(&mut self, versions: &[JobSettingsVersion]) -> Option<u64> {
+        let is_in = |some: &[JobSettingsVersion], key| {
+            some.iter().any(|version| version.targets.contains(key))
+        };
+        if let Some(key) = self.assigned.pop() {
             return (!is_in(versions, key)).then_some(key);
         }
         self.changed.pop_front().or_else(|| {
-            let mut found = self.found.iter_mut().enumerate();
+            let mut found = self.by_version.iter_mut().enumerate();
             let (index, key) = found.find_map(|(index, keys)| Some((index, keys.0.next()?)))?;
             (!is_in(versions.get(..index).unwrap_or_default(), key)).then_some(key)
         })
@@ -150,13 +157,13 @@ impl Unchecked {
 
 /// The assignment that a target should have.
 struct DesiredAssignment<'a> {
-    version: &'a Version,
+    version: &'a JobSettingsVersion,
     target: &'a Arc<CompactTarget>,
     slots: OwnSlots,
 }
 
 impl Job {
-    pub(super) fn new(version: Version, route: Arc<Route>) -> Self {
+    pub(super) fn new(version: JobSettingsVersion, route: Arc<Route>) -> Self {
         let name = version.config.job_name.clone();
         Self {
             id: JobId::new(&name),
@@ -166,65 +173,77 @@ impl Job {
             origin: Origin::default(),
             is_complete: false,
             was_complete: false,
-            has_answered: false,
+            has_responded: false,
             versions: vec![version],
-            awaited: None,
+            pending_version: None,
             is_removed: false,
-            sent: Sent::default(),
-            gone: Vec::new(),
-            unchecked: Unchecked::default(),
+            assignments: SentAssignments::default(),
+            removed_targets: Vec::new(),
+            unchecked: UncheckedKeys::default(),
             stored_in: None,
-            nth: 0,
+            position: 0,
             limit_error: None,
-            resends_all: false,
+            must_resend_all: false,
             route,
             has_warned_of_loopback: false,
             has_had_targets: false,
-            syncs: Syncs::default(),
+            sync_stats: SyncStats::default(),
         }
     }
 
-    pub(super) fn awaited(&self) -> Option<&Version> {
-        self.awaited.as_ref()
+    pub(super) fn pending_version(&self) -> Option<&JobSettingsVersion> {
+        self.pending_version.as_ref()
     }
 
-    /// Makes the next settings apply at once to the present groups, whatever their sources.
+    /// Forgets which sources found the current groups, so that the next settings apply to them at
+    /// once.
     pub(super) fn forget_origin(&mut self) {
         self.origin = Origin::default();
     }
 
-    /// Applies the awaited settings to the present groups.
-    pub(super) fn stop_waiting(&mut self, now_ms: i64) {
+    /// Applies the pending settings to the current groups, without waiting for their sources any
+    /// longer.
+    pub(super) fn apply_pending_version(&mut self, now_ms: i64) {
         self.forget_origin();
-        if let Some(mut awaited) = self.awaited.take() {
+        if let Some(mut awaited) = self.pending_version.take() {
             awaited.since_ms = now_ms;
             self.make_newest(awaited, None);
-            self.build(Relabelled::default());
+            self.build(RelabelledTargets::default());
         }
     }
 
-    pub(super) fn is_configured_as(&self, wanted: &Configured) -> bool {
-        let newest = self.awaited().or(self.versions.last());
+    pub(super) fn is_configured_as(&self, wanted: &ConfiguredJob) -> bool {
+        let newest = self.pending_version().or(self.versions.last());
         !self.is_removed
             && newest.is_some_and(|newest| Arc::ptr_eq(&newest.config, &wanted.config))
             && Arc::ptr_eq(&self.route, &wanted.route)
             && self.stored_in == wanted.stored_in
     }
 
-    /// Whether somebody other than the author of the file chose a server that the job's discovery
-    /// asks: in a stored configuration, or in an object of `kubernetes_monitors`.
-    pub(super) fn has_foreign_discovery(&self) -> bool {
+    /// Whether the job's discovery queries a server that the author of the configuration file did
+    /// not choose, because it comes from a stored configuration or an object of
+    /// `kubernetes_monitors`.
+    pub(super) fn has_untrusted_discovery(&self) -> bool {
         let is_restricted = |config: &ScrapeConfig| {
-            (config.http_sd_configs.iter()).any(|one| one.networks.is_some())
-                || config.sd_configs.iter().any(|one| one.networks.is_some())
+            config
+                .http_sd_configs
+                .iter()
+                .any(|config| config.networks.is_some())
+                || config
+                    .sd_configs
+                    .iter()
+                    .any(|config| config.networks.is_some())
         };
         self.stored_in.is_some()
-            || (self.versions.last()).is_some_and(|one| is_restricted(&one.config))
+            || self
+                .versions
+                .last()
+                .is_some_and(|version| is_restricted(&version.config))
     }
 
     /// The version that this node announces to the cluster; `None` if the job is removed or not
     /// clustered.
-    pub(super) fn shared_version(&self) -> Option<JobVersion> {
+    pub(super) fn announced_version(&self) -> Option<JobVersion> {
         let newest = self.versions.last()?;
         (!self.is_removed && newest.config.is_clustered).then_some(JobVersion {
             job: self.id,
@@ -234,9 +253,9 @@ impl Job {
     }
 
     /// Updates the job's endpoints, the configuration that defines it, and its position there.
-    pub(super) fn configure(&mut self, wanted: &Configured) {
+    pub(super) fn configure(&mut self, wanted: &ConfiguredJob) {
         self.set_removed(false);
-        self.nth = wanted.nth;
+        self.position = wanted.position;
         if !Arc::ptr_eq(&self.route, &wanted.route) {
             self.route = wanted.route.clone();
             self.resend_all();
@@ -248,14 +267,15 @@ impl Job {
     }
 
     pub(super) fn set_removed(&mut self, is_removed: bool) {
-        self.awaited.take_if(|_| is_removed);
+        self.pending_version.take_if(|_| is_removed);
         if std::mem::replace(&mut self.is_removed, is_removed) != is_removed {
-            self.check_all();
+            self.mark_all_unchecked();
         }
     }
 
-    /// Returns whether the error has come or gone. If only the target count in its message has
-    /// changed, the assignments are not sent again.
+    /// Sets the error for exceeding the target limit, and returns whether it has appeared or
+    /// disappeared. If only the target count in its message has changed, the assignments are not
+    /// sent again.
     pub(super) fn set_limit_error(&mut self, error: Option<&ForcedError>) -> bool {
         let has_changed = self.limit_error.is_some() != error.is_some();
         if has_changed {
@@ -266,134 +286,180 @@ impl Job {
     }
 
     fn resend_all(&mut self) {
-        self.resends_all = true;
-        self.check_all();
+        self.must_resend_all = true;
+        self.mark_all_unchecked();
     }
 
-    /// What relabels the job's targets for new settings; `None` if that needs no relabelling.
-    pub(super) fn basis_for(
+    /// The inputs for relabelling the job's targets with new settings; `None` if no relabelling is
+    /// needed now.
+    pub(super) fn relabel_input_for(
         &self,
         config: &Arc<ScrapeConfig>,
         identity: Identity,
-    ) -> Option<Basis> {
-        let is_known = self.versions.iter().any(|one| one.found.holds_for(config));
+    ) -> Option<RelabelInput> {
+        let is_known = self
+            .versions
+            .iter()
+            .any(|version| version.targets.is_valid_for(config));
         let newest = self.versions.last()?;
-        let found = newest.found.clone();
-        let is_needed = !is_known && !self.groups.is_empty() && !self.must_await(config);
-        is_needed.then(|| Basis::new(found, config.clone(), identity))
+        let found = newest.targets.clone();
+        let is_needed = !is_known && !self.groups.is_empty() && !self.must_await_discovery(config);
+        is_needed.then(|| RelabelInput::new(found, config.clone(), identity))
     }
 
-    /// Whether `config` has rules that were not written for the present groups.
-    pub(super) fn must_await(&self, config: &ScrapeConfig) -> bool {
+    /// Whether `config` must wait for its own discovery sources, because its relabelling rules were
+    /// not written for the current groups.
+    pub(super) fn must_await_discovery(&self, config: &ScrapeConfig) -> bool {
         let in_force = self.versions.last().filter(|_| !self.is_removed);
-        let is_foreign = |one: &Version| !self.origin.suits(config, &one.config);
+        let is_foreign = |version: &JobSettingsVersion| {
+            !self.origin.allows_relabelling_by(config, &version.config)
+        };
         !self.groups.is_empty() && in_force.is_some_and(is_foreign)
     }
 
-    /// Makes `fresh` the newest version of the job's settings, now or when its sources answer. It
-    /// starts from the `upcoming` targets if they were relabelled for it, and else from those of an
-    /// earlier version.
-    pub(super) fn take(&mut self, mut fresh: Version, upcoming: Option<TargetSet>) {
-        let upcoming = upcoming.filter(|found| found.holds_for(&fresh.config));
-        let must_await = self.must_await(&fresh.config);
-        if must_await || self.versions.iter().all(|one| one.hash != fresh.hash) {
-            let mut known = self.versions.iter().rev().map(|version| &version.found);
+    /// Makes `fresh` the newest version of the job's settings, now or when its sources respond. It
+    /// starts from the `upcoming` targets if they were relabelled for it, and otherwise from the
+    /// targets of an earlier version.
+    pub(super) fn add_version(
+        &mut self,
+        mut fresh: JobSettingsVersion,
+        upcoming: Option<TargetSet>,
+    ) {
+        let upcoming = upcoming.filter(|found| found.is_valid_for(&fresh.config));
+        let must_await = self.must_await_discovery(&fresh.config);
+        if must_await
+            || self
+                .versions
+                .iter()
+                .all(|version| version.hash != fresh.hash)
+        {
+            let mut known = self.versions.iter().rev().map(|version| &version.targets);
             let newest = known.clone().next();
-            let known = known.find(|found| found.holds_for(&fresh.config));
+            let known = known.find(|found| found.is_valid_for(&fresh.config));
             let found = upcoming.as_ref().or(known).or(newest);
-            fresh.replace_found(found.cloned().unwrap_or_default());
+            fresh.replace_targets(found.cloned().unwrap_or_default());
         }
-        self.awaited = None;
+        self.pending_version = None;
         match must_await {
-            true => self.awaited = Some(fresh),
+            true => self.pending_version = Some(fresh),
             false => self.make_newest(fresh, upcoming),
         }
     }
 
-    fn make_newest(&mut self, fresh: Version, upcoming: Option<TargetSet>) {
-        let same = |version: &Version| version.hash == fresh.hash;
+    fn make_newest(&mut self, fresh: JobSettingsVersion, upcoming: Option<TargetSet>) {
+        let same = |version: &JobSettingsVersion| version.hash == fresh.hash;
         let Some(index) = self.versions.iter().position(same) else {
             self.versions.push(fresh);
-            return self.check_all();
+            return self.mark_all_unchecked();
         };
         let mut known = self.versions.remove(index);
         if index < self.versions.len() {
             // A reload has gone back to earlier settings, so they count as new from now on.
             known.since_ms = fresh.since_ms;
-            self.check_all();
+            self.mark_all_unchecked();
         }
         if let Some(upcoming) = upcoming {
-            known.replace_found(upcoming);
-            self.check_all();
+            known.replace_targets(upcoming);
+            self.mark_all_unchecked();
         }
         known.config = fresh.config.clone();
         self.versions.push(known);
     }
 
     /// The newest version once `update` is applied.
-    pub(super) fn version_for(&self, update: &Update) -> Option<&Version> {
-        let is_answered = |one: &&Version| update.origin.has_sources_of(&one.config);
-        self.awaited().filter(is_answered).or(self.versions.last())
+    pub(super) fn version_for(&self, update: &DiscoveryUpdate) -> Option<&JobSettingsVersion> {
+        let has_response =
+            |version: &&JobSettingsVersion| update.origin.has_sources_of(&version.config);
+        self.pending_version()
+            .filter(has_response)
+            .or(self.versions.last())
     }
 
-    /// The versions that relabel an update. The others keep their targets.
-    fn versions_for(&self, update: &Update) -> impl Iterator<Item = &Version> {
+    /// The versions whose rules apply to the groups of `update`. The other versions keep their
+    /// targets.
+    fn versions_for(&self, update: &DiscoveryUpdate) -> impl Iterator<Item = &JobSettingsVersion> {
         let newest = self.version_for(update);
-        let suits = move |one: &&Version| {
-            newest.is_some_and(|newest| update.origin.suits(&one.config, &newest.config))
+        let suits = move |version: &&JobSettingsVersion| {
+            newest.is_some_and(|newest| {
+                update
+                    .origin
+                    .allows_relabelling_by(&version.config, &newest.config)
+            })
         };
-        self.versions.iter().chain(self.awaited()).filter(suits)
+        self.versions
+            .iter()
+            .chain(self.pending_version())
+            .filter(suits)
     }
 
-    /// What relabels an update, for each version that does so, with its hash.
-    pub(super) fn bases_for(&self, update: &Update) -> Vec<(u64, Basis)> {
+    /// The settings hash and the relabelling inputs of each version that applies to `update`.
+    pub(super) fn relabel_inputs_for(&self, update: &DiscoveryUpdate) -> Vec<(u64, RelabelInput)> {
         let versions = self.versions_for(update);
-        versions.map(|one| (one.hash, one.basis())).collect()
+        versions
+            .map(|version| (version.hash, version.relabel_input()))
+            .collect()
     }
 
     /// Whether the job's settings and targets are still those that `relabelled` started from.
-    pub(super) fn accepts(&self, update: &Update, relabelled: &Relabelled) -> bool {
+    pub(super) fn accepts(&self, update: &DiscoveryUpdate, relabelled: &RelabelledTargets) -> bool {
         self.versions_for(update).all(|version| {
             let mut all = relabelled.versions.iter();
             all.any(|(hash, prepared)| *hash == version.hash && version.accepts(prepared))
         })
     }
 
-    /// Replaces the job's groups with those of a discovery update. Returns whether that has put
-    /// the awaited settings in force.
-    pub(super) fn discover(&mut self, update: Update, relabelled: Relabelled, now_ms: i64) -> bool {
+    /// Replaces the job's groups with those of a discovery update. Returns whether that has put the
+    /// pending settings in force.
+    pub(super) fn apply_update(
+        &mut self,
+        update: DiscoveryUpdate,
+        relabelled: RelabelledTargets,
+        now_ms: i64,
+    ) -> bool {
         let origin = update.origin;
-        let answered = (self.awaited).take_if(|one| origin.has_sources_of(&one.config));
-        let is_answer = answered.is_some();
-        if let Some(mut answered) = answered {
-            answered.since_ms = now_ms;
-            self.make_newest(answered, None);
+        let responded = self
+            .pending_version
+            .take_if(|version| origin.has_sources_of(&version.config));
+        let is_response = responded.is_some();
+        if let Some(mut responded) = responded {
+            responded.since_ms = now_ms;
+            self.make_newest(responded, None);
         }
-        // Otherwise a reload has given up the update's sources, and another update follows.
-        if (self.versions.last()).is_some_and(|one| origin.is_related_to(&one.config)) {
+        // Ignore the update if a reload has since replaced its sources. Another update follows
+        // then.
+        if self
+            .versions
+            .last()
+            .is_some_and(|version| origin.shares_sources_or_rules(&version.config))
+        {
             let follows = std::mem::replace(&mut self.was_complete, update.is_complete)
-                && self.origin.is_like(&origin);
+                && self.origin.has_same_sources_as(&origin);
             let unchecked = &self.unchecked;
-            let is_only_cause = unchecked.are_new || unchecked.is_empty() && !unchecked.is_all;
-            (self.groups, self.origin) = (update.groups, origin);
+            let is_only_cause =
+                unchecked.are_targets_new || unchecked.is_empty() && !unchecked.includes_all;
+            self.groups = update.groups;
+            self.origin = origin;
             self.is_complete |= update.is_complete;
             self.build(relabelled);
-            self.unchecked.are_new = follows && is_only_cause;
+            self.unchecked.are_targets_new = follows && is_only_cause;
         }
-        is_answer
+        is_response
     }
 
-    /// Builds the targets for every version of the job's settings that suits the groups. Relabels
-    /// here what `relabelled` lacks.
-    pub(super) fn build(&mut self, mut relabelled: Relabelled) {
+    /// Builds the targets for every version of the job's settings that applies to the groups.
+    /// Versions that are missing from `relabelled` are relabelled on this thread.
+    pub(super) fn build(&mut self, mut relabelled: RelabelledTargets) {
         let started = Instant::now();
         let newest = self.versions.len() - 1;
         let intended = self.versions[newest].config.clone();
         for (index, version) in self.versions.iter_mut().enumerate() {
             let mut all = relabelled.versions.iter();
-            let own = all.position(|(hash, one)| *hash == version.hash && version.accepts(one));
-            let prepared = own.map(|own| relabelled.versions.swap_remove(own).1);
-            let suits = self.origin.suits(&version.config, &intended);
+            let own =
+                all.position(|(hash, prepared)| *hash == version.hash && version.accepts(prepared));
+            let prepared = own.map(|position| relabelled.versions.swap_remove(position).1);
+            let suits = self
+                .origin
+                .allows_relabelling_by(&version.config, &intended);
             let groups = suits.then_some(&self.groups[..]);
             match version.build(groups, prepared, index == newest && !self.is_removed) {
                 Some(keys) => self.unchecked.add(keys),
@@ -401,27 +467,33 @@ impl Job {
             }
         }
         self.build_borrowed();
-        self.has_had_targets |= !self.versions[newest].found.is_empty();
-        self.syncs.count += 1;
-        self.syncs.time += relabelled.took + started.elapsed();
-        self.syncs.failed += self.versions[newest].found.failed_count();
+        self.has_had_targets |= !self.versions[newest].targets.is_empty();
+        self.sync_stats.count += 1;
+        self.sync_stats.time += relabelled.took + started.elapsed();
+        self.sync_stats.failed += self.versions[newest].targets.failed_count();
     }
 
-    /// Relabels the borrowed targets, and drops those that get other keys than on their lender.
+    /// Relabels the borrowed targets, and drops those whose keys differ from the keys on the node
+    /// that lent them.
     pub(super) fn build_borrowed(&mut self) {
         for version in &mut self.versions {
             self.unchecked.add(version.build_borrowed(&self.borrowed));
         }
-        let has = |key: &u64| (self.versions.iter()).any(|one| one.borrowed.contains_key(key));
+        let has = |key: &u64| {
+            self.versions
+                .iter()
+                .any(|version| version.borrowed.contains_key(key))
+        };
         self.borrowed.retain(|key, _| has(key));
     }
 
-    /// Leaves the targets with these keys out of each version, and takes those back that were left
-    /// out before. Returns whether that changes any.
-    pub(super) fn leave_out(&mut self, keys: &[Vec<u64>]) -> bool {
-        let (newest, mut has_changed) = (self.versions.len() - 1, false);
+    /// Excludes targets from the job; `keys` has a list for each version. Targets that were
+    /// excluded before and are no longer listed come back. Returns whether anything has changed.
+    pub(super) fn exclude_targets(&mut self, keys: &[Vec<u64>]) -> bool {
+        let newest = self.versions.len() - 1;
+        let mut has_changed = false;
         for (index, (version, keys)) in self.versions.iter_mut().zip(keys).enumerate() {
-            let changed = version.found.leave_out(keys);
+            let changed = version.targets.exclude(keys);
             if changed.is_empty() {
                 continue;
             }
@@ -437,7 +509,7 @@ impl Job {
     }
 
     /// Makes the next `reconcile` check every target.
-    fn check_all(&mut self) {
+    fn mark_all_unchecked(&mut self) {
         self.unchecked.add_all();
     }
 
@@ -453,29 +525,29 @@ impl Job {
         let timeline = ownership.timeline.map(|timeline| timeline.of_job(id));
         let before = ownership.before.map(|before| before.of_job(id));
         let of_job = [timeline.as_ref(), before.as_ref()];
-        self.drop_versions(ownership, of_job);
+        self.drop_unused_versions(ownership, of_job);
         self.warn_of_loopback(ownership);
-        self.resends_all |= self.may_shift_otherwise(ownership);
+        self.must_resend_all |= self.may_shift_slots(ownership);
         if let Some(newest) = self.versions.last()
             && (ownership.timeline.is_none() || !newest.config.is_clustered)
         {
-            self.sent
-                .reserve(newest.found.len_without_replicas() as usize);
+            self.assignments
+                .reserve(newest.targets.len_without_replicas() as usize);
         }
-        if std::mem::take(&mut self.unchecked.is_all) {
-            self.unchecked = Unchecked {
-                sent: match self.unchecked.may_have_gone {
-                    true => self.sent.keys().collect(),
+        if std::mem::take(&mut self.unchecked.includes_all) {
+            self.unchecked = UncheckedKeys {
+                assigned: match self.unchecked.may_have_removals {
+                    true => self.assignments.keys().collect(),
                     false => Vec::new(),
                 },
                 changed: self.borrowed.keys().copied().collect(),
-                found: self.versions.iter().map(Version::keys).collect(),
-                are_new: self.unchecked.are_new,
-                ..Unchecked::default()
+                by_version: self.versions.iter().map(JobSettingsVersion::keys).collect(),
+                are_targets_new: self.unchecked.are_targets_new,
+                ..UncheckedKeys::default()
             };
         }
         self.unchecked.now_ms = ownership.now_ms;
-        self.check_some(ownership, of_job, count, change);
+        self.check_batch(ownership, of_job, count, change);
     }
 
     fn warn_of_loopback(&mut self, ownership: Ownership<'_>) {
@@ -486,7 +558,7 @@ impl Job {
         if self.has_warned_of_loopback || !is_shared || !newest.config.is_clustered {
             return;
         }
-        if let Some(target) = newest.found.loopback() {
+        if let Some(target) = newest.targets.loopback() {
             self.has_warned_of_loopback = true;
             warn!(
                 job = newest.config.job_name,
@@ -499,13 +571,14 @@ impl Job {
     }
 
     /// Makes the next `reconcile` check the owner of every target.
-    pub(super) fn check_owners(&mut self) {
-        self.unchecked.may_have_gone |= self.is_unfinished();
-        (self.unchecked.is_all, self.unchecked.are_new) = (true, false);
+    pub(super) fn mark_owners_unchecked(&mut self) {
+        self.unchecked.may_have_removals |= self.has_unchecked_targets();
+        self.unchecked.includes_all = true;
+        self.unchecked.are_targets_new = false;
     }
 
     /// Whether `reconcile` has left targets unchecked.
-    pub(super) fn is_unfinished(&self) -> bool {
+    pub(super) fn has_unchecked_targets(&self) -> bool {
         !self.unchecked.is_empty()
     }
 
@@ -521,8 +594,9 @@ impl Job {
             before,
             now_ms: self.unchecked.now_ms,
         };
-        let of_job = [timeline, before].map(|one| one.map(|one| one.of_job(self.id)));
-        self.check_some(
+        let of_job =
+            [timeline, before].map(|timeline| timeline.map(|timeline| timeline.of_job(self.id)));
+        self.check_batch(
             ownership,
             of_job.each_ref().map(Option::as_ref),
             count,
@@ -530,7 +604,7 @@ impl Job {
         );
     }
 
-    fn check_some(
+    fn check_batch(
         &mut self,
         ownership: Ownership<'_>,
         of_job: [Option<&JobTimeline<'_>>; 2],
@@ -543,41 +617,41 @@ impl Job {
             }
             if let Some(key) = self.unchecked.next(&self.versions) {
                 let shard = shard_of(key, change.len());
-                self.check(key, ownership, of_job, &mut change[shard]);
+                self.check_target(key, ownership, of_job, &mut change[shard]);
             }
         }
-        if !self.is_unfinished() && !self.unchecked.is_all {
-            self.unchecked = Unchecked::default();
-            self.sent.shrink_if_sparse();
-            self.has_answered = self.is_complete;
-            self.resends_all = false;
+        if !self.has_unchecked_targets() && !self.unchecked.includes_all {
+            self.unchecked = UncheckedKeys::default();
+            self.assignments.shrink_if_sparse();
+            self.has_responded = self.is_complete;
+            self.must_resend_all = false;
             for version in &mut self.versions {
-                version.changes_all = false;
+                version.must_resend_all = false;
             }
         }
     }
 
     /// Appends a target's removal, or its current and next assignment, as far as they differ from
     /// what its shard has.
-    fn check(
+    fn check_target(
         &mut self,
         key: u64,
         ownership: Ownership<'_>,
         of_job: [Option<&JobTimeline<'_>>; 2],
         (removed, added): &mut (Vec<Removal>, Vec<CompactAssignment>),
     ) {
-        self.sent.settle(key, ownership.now_ms);
-        let known = self.sent.get(key);
+        self.assignments.advance(key, ownership.now_ms);
+        let known = self.assignments.get(key);
         let from_ms = known.map(|known| known.from_ms);
         let (first, second) = ownership.own_slots(self.versions(of_job), key, from_ms);
-        let wanted = |own| self.wanted(key, own, ownership);
+        let wanted = |slots| self.desired_assignment(key, slots, ownership);
         let Some(first) = first.and_then(wanted) else {
             if let Some(from_ms) = from_ms
-                && let Some(target) = self.sent.remove(key)
+                && let Some(target) = self.assignments.remove(key)
             {
-                let series = self.ending(&target, from_ms, ownership);
+                let series = self.series_ending(&target, from_ms, ownership);
                 if series == Ending::Stale {
-                    self.note_gone(target, 0);
+                    self.note_removed(target, 0);
                 }
                 removed.push(Removal { key, series });
             }
@@ -585,10 +659,11 @@ impl Job {
         };
         let second = second.and_then(wanted);
         let unchanged = |want: &DesiredAssignment<'_>, target: &CompactTarget, slots: &OwnSlots| {
-            let same = !self.resends_all && !want.version.changes_all && want.slots == *slots;
+            let same =
+                !self.must_resend_all && !want.version.must_resend_all && want.slots == *slots;
             same && target.is_same_as(want.target)
         };
-        let plan = known.map(|known| (known, self.sent.plan(known)));
+        let plan = known.map(|known| (known, self.assignments.schedule_of(known)));
         let known_next = plan.as_ref().and_then(|(_, (_, next))| *next);
         // When the shard gets a new current assignment, it drops the queued next one. So the
         // current one is also sent to cancel the next, and a next one that is still wanted must be
@@ -602,45 +677,56 @@ impl Job {
         });
         if sends_first {
             added.push(CompactAssignment {
-                is_new: self.unchecked.are_new && known.is_none(),
+                is_new: self.unchecked.are_targets_new && known.is_none(),
                 ..self.assignment(&first, ownership)
             });
         }
         if let Some(second) = second.as_ref().filter(|_| sends_second) {
             added.push(self.assignment(second, ownership));
         }
-        // An equal copy of the target is not sent, but recorded: the next check is then quick.
+        // An equal copy of the target is not sent, but it is recorded, so that the next check only
+        // has to compare pointers.
         let is_copy = known.is_some_and(|known| !Arc::ptr_eq(&known.target, first.target));
         if sends_first || sends_second || is_copy {
             let next = second.map(|second| (second.target.clone(), second.slots));
-            let (target, slots) = (first.target.clone(), first.slots);
-            let (last, last_slots) = next.as_ref().map_or((&target, &slots), |it| (&it.0, &it.1));
+            let target = first.target.clone();
+            let slots = first.slots;
+            let (last, last_slots) = next
+                .as_ref()
+                .map_or((&target, &slots), |(target, slots)| (target, slots));
             if let Some(until) = &last_slots.until
                 && until.series == Ending::Stale
             {
-                self.note_gone(last.clone(), until.at_ms.saturating_sub(ownership.now_ms));
+                self.note_removed(last.clone(), until.at_ms.saturating_sub(ownership.now_ms));
             }
-            self.sent.insert(target, slots, next);
+            self.assignments.insert(target, slots, next);
         }
     }
 
-    fn note_gone(&mut self, target: Arc<CompactTarget>, left_ms: i64) {
-        self.gone.push(Gone {
+    fn note_removed(&mut self, target: Arc<CompactTarget>, left_ms: i64) {
+        self.removed_targets.push(RemovedTarget {
             target,
             route: self.route.clone(),
-            left_ms: left_ms.max(0).unsigned_abs(),
+            remaining_ms: left_ms.max(0).unsigned_abs(),
         });
     }
 
     /// Decides what happens to the series of a target that is no longer assigned to this node.
-    fn ending(&self, target: &CompactTarget, from_ms: i64, ownership: Ownership<'_>) -> Ending {
+    fn series_ending(
+        &self,
+        target: &CompactTarget,
+        from_ms: i64,
+        ownership: Ownership<'_>,
+    ) -> Ending {
         let newest = self.versions.last().filter(|_| !self.is_removed);
-        let view = ownership.timeline.map(|one| one.view_at(ownership.now_ms));
+        let view = ownership
+            .timeline
+            .map(|timeline| timeline.view_at(ownership.now_ms));
         let ring = view.and_then(|view| view.job(self.id));
         let stays_elsewhere = self.is_removed && ring.is_some();
-        let placement = &target.spot;
+        let placement = &target.placement_key;
         let has_no_owner =
-            ring.is_some_and(|one| one.is_refused(placement) || one.is_spare(placement));
+            ring.is_some_and(|ring| ring.is_refused(placement) || ring.is_spare(placement));
         let mut versions = self.versions.iter();
         let is_found = versions.any(|version| version.get(target.key.0).is_some());
         match newest {
@@ -650,7 +736,7 @@ impl Job {
                 ownership.unplanned_ending(self.id, placement, from_ms)
             }
             Some(newest) if newest.with_labels(&target.labels).is_some() => {
-                self.replacement(target, ownership, ownership.now_ms)
+                self.replacement_ending(target, ownership, ownership.now_ms)
             }
             _ => Ending::Stale,
         }
@@ -661,7 +747,7 @@ impl Job {
     fn versions<'a>(
         &'a self,
         of_job: [Option<&'a JobTimeline<'a>>; 2],
-    ) -> JobVersions<'a, Version> {
+    ) -> JobVersions<'a, JobSettingsVersion> {
         let [timeline, before] = of_job;
         JobVersions {
             id: self.id,
@@ -672,7 +758,7 @@ impl Job {
         }
     }
 
-    fn wanted(
+    fn desired_assignment(
         &self,
         key: u64,
         mut own: VersionSlots,
@@ -683,7 +769,7 @@ impl Job {
         if let Some(until) = &mut own.slots.until
             && until.series == Ending::Replaced
         {
-            until.series = self.replacement(target, ownership, until.at_ms);
+            until.series = self.replacement_ending(target, ownership, until.at_ms);
         }
         Some(DesiredAssignment {
             version,
@@ -694,12 +780,17 @@ impl Job {
 
     /// Decides what happens to the series of a target that is replaced by one with the same labels.
     /// In a cluster they are handed over to the new target's owner.
-    fn replacement(&self, target: &CompactTarget, ownership: Ownership<'_>, at_ms: i64) -> Ending {
+    fn replacement_ending(
+        &self,
+        target: &CompactTarget,
+        ownership: Ownership<'_>,
+        at_ms: i64,
+    ) -> Ending {
         let owner = ownership.timeline.and_then(|timeline| {
             let view = timeline.view_at(at_ms);
             let hash = view.job(self.id)?.config_hash;
-            let version = self.versions.iter().find(|one| one.hash == hash)?;
-            view.owner_of(self.id, &version.with_labels(&target.labels)?.spot)
+            let version = self.versions.iter().find(|version| version.hash == hash)?;
+            view.owner_of(self.id, &version.with_labels(&target.labels)?.placement_key)
         });
         owner.map_or(Ending::Replaced, |node| Ending::HandOverTo(node.into()))
     }
@@ -719,11 +810,13 @@ impl Job {
         }
     }
 
-    /// The slots as the shard is to get them. Where the kind of key changes, a target's slots may
-    /// move a little. The boundary moves with them, so that none is missed or scraped twice.
+    /// The period of an assignment as the shard gets it. When the kind of target key changes, a
+    /// target's scrape times may shift a little. The period's start or end shifts with them, so
+    /// that no scrape is missed or made twice.
     fn shifted_slots(&self, wanted: &DesiredAssignment<'_>, ownership: Ownership<'_>) -> OwnSlots {
         let mut slots = wanted.slots.clone();
-        let (Some(timeline), Some(other)) = (ownership.timeline, wanted.version.hash_by_url())
+        let (Some(timeline), Some(other)) =
+            (ownership.timeline, wanted.version.hash_with_url_keys())
         else {
             return slots;
         };
@@ -740,26 +833,35 @@ impl Job {
         slots
     }
 
-    /// Whether a new timeline may shift a boundary that it leaves where it was, because another
-    /// view now lies next to it.
-    fn may_shift_otherwise(&self, ownership: Ownership<'_>) -> bool {
+    /// Whether `shifted_slots` may give a different result under the new timeline even for an
+    /// unchanged period. That can happen while either timeline has a view with URL-based target
+    /// keys.
+    fn may_shift_slots(&self, ownership: Ownership<'_>) -> bool {
         let (Some(timeline), Some(before)) = (ownership.timeline, ownership.before) else {
             return false;
         };
         let is_by_url = |view: &View| {
             let hash = view.job(self.id).map(|ring| ring.config_hash);
-            hash.is_some() && self.versions.iter().any(|one| one.hash_by_url() == hash)
+            hash.is_some()
+                && self
+                    .versions
+                    .iter()
+                    .any(|version| version.hash_with_url_keys() == hash)
         };
-        [timeline, before].into_iter().any(|one| {
-            let mut later = one
+        [timeline, before].into_iter().any(|timeline| {
+            let mut later = timeline
                 .views()
                 .iter()
                 .filter(|(at_ms, _)| *at_ms > ownership.now_ms);
-            is_by_url(one.view_at(ownership.now_ms)) || later.any(|(_, view)| is_by_url(view))
+            is_by_url(timeline.view_at(ownership.now_ms)) || later.any(|(_, view)| is_by_url(view))
         })
     }
 
-    fn drop_versions(&mut self, ownership: Ownership<'_>, of_job: [Option<&JobTimeline<'_>>; 2]) {
+    fn drop_unused_versions(
+        &mut self,
+        ownership: Ownership<'_>,
+        of_job: [Option<&JobTimeline<'_>>; 2],
+    ) {
         if self.versions.len() == 1 && !self.is_removed {
             return;
         }
@@ -769,7 +871,10 @@ impl Job {
             .map(|version| ownership.is_needed(job, version))
             .collect();
         let newest = needed.len() - 1;
-        let may_force_errors = self.versions.iter().any(Version::may_force_errors);
+        let may_force_errors = self
+            .versions
+            .iter()
+            .any(JobSettingsVersion::may_force_errors);
         let mut index = 0;
         self.versions.retain(|_| {
             index += 1;
@@ -777,16 +882,16 @@ impl Job {
         });
         if self.versions.len() < needed.len() {
             // Versions share equal targets, although only one of them may exceed `target_limit`.
-            self.resends_all |= may_force_errors;
-            self.check_all();
+            self.must_resend_all |= may_force_errors;
+            self.mark_all_unchecked();
         }
         if self.is_removed && !needed[newest] && self.versions.len() == 1 {
             // The job is removed and no longer scraped.
             self.groups.clear();
             self.borrowed.clear();
             self.build_borrowed();
-            self.versions[0].replace_found(TargetSet::default());
-            self.check_all();
+            self.versions[0].replace_targets(TargetSet::default());
+            self.mark_all_unchecked();
         }
     }
 }

@@ -7,7 +7,7 @@ mod lookup;
 mod relabelling;
 mod sent;
 mod successors;
-mod target_room;
+mod target_capacity;
 #[cfg(test)]
 pub(super) mod tests;
 mod unstable;
@@ -15,10 +15,10 @@ mod update;
 mod version;
 mod yielding;
 
-pub(super) use job::{Change, Configured};
-use job::{Job, Relabelled};
-pub(super) use lookup::{JobFigures, discovered};
-pub(super) use relabelling::Relabelling;
+pub(super) use job::{Change, ConfiguredJob};
+use job::{Job, RelabelledTargets};
+pub(super) use lookup::{JobStats, discovered};
+pub(super) use relabelling::RelabelQueue;
 use ringscrape_assignment::Ownership;
 use ringscrape_cluster::Timeline;
 use ringscrape_cluster::member::HeavyTarget;
@@ -29,12 +29,12 @@ use ringscrape_target::{Identity, TargetSet};
 use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet, VecDeque};
 use std::sync::Arc;
 use std::time::Duration;
-use successors::Successors;
+use successors::SuccessorChecks;
 use tokio::time::Instant;
 use tracing::warn;
-pub(super) use update::{Origin, Update};
-use version::{Basis, Version};
-pub(super) use yielding::Yielding;
+pub(super) use update::{DiscoveryUpdate, Origin};
+use version::{JobSettingsVersion, RelabelInput};
+pub(super) use yielding::YieldRules;
 
 /// The most targets of one job that are checked in one step. They take a few milliseconds.
 const CHECKED_PER_TURN_MAX: usize = 4_000;
@@ -47,7 +47,7 @@ pub(super) struct Jobs {
     /// The position in `jobs` of each job name.
     index: HashMap<String, usize>,
     /// Indexes into `jobs` by stored configuration name. No set is empty.
-    of_config: HashMap<Arc<str>, BTreeSet<usize>>,
+    by_stored_config: HashMap<Arc<str>, BTreeSet<usize>>,
     /// Maximum number of targets per stored configuration; 0 means no limit.
     targets_max: u64,
     /// Who owns which targets, now and after agreed changes; `None` if this node scrapes
@@ -56,41 +56,43 @@ pub(super) struct Jobs {
     /// The cached result of `job_versions`: the id and settings hash of each job that the cluster
     /// shares.
     versions: Arc<[JobVersion]>,
-    announced: Arc<[JobVersion]>,
+    announced_versions: Arc<[JobVersion]>,
     /// Whether `kubernetes_monitors` has yet to report its jobs.
     awaits_monitors: bool,
-    yielding: Yielding,
-    /// The jobs that yield or did, and whose targets have not been compared since `set_yielding`.
-    undecided: BTreeSet<String>,
-    identity: Identity,
+    yielding: YieldRules,
+    /// The jobs that yield targets to monitors or did so before, and whose targets have not been
+    /// compared with the monitors' since `set_yielding`.
+    yield_checks_due: BTreeSet<String>,
+    key_kind: Identity,
     /// The names of the jobs that have targets left to check. They take turns.
     unfinished: VecDeque<String>,
     /// By job name, the targets that were relabelled in advance for the reload being applied.
-    upcoming: HashMap<String, TargetSet>,
-    waits: Waits,
-    successors: Successors,
+    reload_targets: HashMap<String, TargetSet>,
+    discovery_waits: DiscoveryWaits,
+    successors: SuccessorChecks,
 }
 
-/// Discovery answers within a minute. But its answer can be held back, and each change of the
-/// sources begins that minute again. Limits and credentials must not wait for good.
+/// The longest time that new settings wait for their discovery sources. Discovery responds within a
+/// minute, but its update can be held back, and each change of the sources restarts that minute.
+/// New limits and credentials must not wait for ever.
 const WAIT_MAX: Duration = Duration::from_secs(75);
 
-/// By job name, when new settings stop waiting for their discovery sources at the latest.
+/// The deadlines of settings that wait for their discovery sources, by job name.
 #[derive(Default)]
-struct Waits {
-    ends: BTreeMap<String, Instant>,
+struct DiscoveryWaits {
+    deadlines: BTreeMap<String, Instant>,
     has_ended: bool,
 }
 
-/// A check of all targets against a new ownership that is under way.
+/// The progress of checking all targets against a new target ownership.
 ///
-/// Between two steps the jobs may be read, but not changed: handovers and the shards' resumption
-/// rely on all assignments being of one ownership.
-pub(super) struct Reassigning {
+/// Between two steps the jobs may be read, but not changed. Handovers and the resumption of paused
+/// shards rely on all assignments coming from the same ownership.
+pub(super) struct Reassignment {
     /// The ownership that has been replaced.
     before: Option<Arc<Timeline>>,
     now_ms: i64,
-    /// One for each job that has been begun.
+    /// The changes so far, with one entry for each job whose check has begun.
     changes: Vec<Change>,
 }
 
@@ -100,19 +102,19 @@ impl Jobs {
             shard_count,
             jobs: Vec::new(),
             index: HashMap::new(),
-            of_config: HashMap::new(),
+            by_stored_config: HashMap::new(),
             targets_max: 0,
             timeline: None,
             versions: Arc::from([]),
-            announced: Arc::from([]),
+            announced_versions: Arc::from([]),
             awaits_monitors: false,
-            yielding: Yielding::default(),
-            undecided: BTreeSet::new(),
-            identity: Identity::Labels,
+            yielding: YieldRules::default(),
+            yield_checks_due: BTreeSet::new(),
+            key_kind: Identity::Labels,
             unfinished: VecDeque::new(),
-            upcoming: HashMap::new(),
-            waits: Waits::default(),
-            successors: Successors::default(),
+            reload_targets: HashMap::new(),
+            discovery_waits: DiscoveryWaits::default(),
+            successors: SuccessorChecks::default(),
         }
     }
 
@@ -122,7 +124,7 @@ impl Jobs {
     /// stored configuration.
     pub(super) fn apply(
         &mut self,
-        configured: &[Configured],
+        configured: &[ConfiguredJob],
         targets_max: u64,
         now_ms: i64,
     ) -> Vec<Change> {
@@ -141,10 +143,12 @@ impl Jobs {
     pub(super) fn apply_stored(
         &mut self,
         configs: &[Arc<str>],
-        configured: &[Configured],
+        configured: &[ConfiguredJob],
         now_ms: i64,
     ) -> Vec<Change> {
-        let before = configs.iter().filter_map(|name| self.of_config.get(name));
+        let before = configs
+            .iter()
+            .filter_map(|name| self.by_stored_config.get(name));
         let before = before.flatten().copied().collect();
         self.replace(before, configured, BTreeSet::new(), now_ms)
     }
@@ -154,7 +158,7 @@ impl Jobs {
     fn replace(
         &mut self,
         mut before: BTreeSet<usize>,
-        configured: &[Configured],
+        configured: &[ConfiguredJob],
         mut configs: BTreeSet<Arc<str>>,
         now_ms: i64,
     ) -> Vec<Change> {
@@ -164,7 +168,7 @@ impl Jobs {
                 Some(index) => {
                     before.remove(index);
                     let job = &mut self.jobs[*index];
-                    job.nth = wanted.nth;
+                    job.position = wanted.position;
                     if job.is_configured_as(wanted) {
                         continue;
                     }
@@ -173,12 +177,14 @@ impl Jobs {
                         // The old settings must not go on for another tenant.
                         job.forget_origin();
                     }
-                    let version = Version::new(wanted.config.clone(), self.identity, now_ms);
-                    job.take(version, self.upcoming.remove(&job.name));
+                    let version =
+                        JobSettingsVersion::new(wanted.config.clone(), self.key_kind, now_ms);
+                    job.add_version(version, self.reload_targets.remove(&job.name));
                     *index
                 }
                 None => {
-                    let version = Version::new(wanted.config.clone(), self.identity, now_ms);
+                    let version =
+                        JobSettingsVersion::new(wanted.config.clone(), self.key_kind, now_ms);
                     let job = Job::new(version, wanted.route.clone());
                     let index = self.jobs.len();
                     self.index.insert(job.name.clone(), index);
@@ -187,11 +193,11 @@ impl Jobs {
                 }
             };
             configs.extend(self.jobs[index].stored_in.clone());
-            self.leave_config(index);
+            self.unindex_stored_job(index);
             let job = &mut self.jobs[index];
             job.configure(wanted);
             if let Some(config) = &job.stored_in {
-                let of_config = self.of_config.entry(config.clone()).or_default();
+                let of_config = self.by_stored_config.entry(config.clone()).or_default();
                 of_config.insert(index);
                 configs.insert(config.clone());
             }
@@ -200,41 +206,41 @@ impl Jobs {
         for index in before {
             if !self.jobs[index].is_removed {
                 configs.extend(self.jobs[index].stored_in.clone());
-                self.leave_config(index);
+                self.unindex_stored_job(index);
                 self.jobs[index].set_removed(true);
                 touched.push(index);
             }
         }
         for index in &touched {
-            self.jobs[*index].build(Relabelled::default());
+            self.jobs[*index].build(RelabelledTargets::default());
             self.note_wait(*index);
         }
         for config in &configs {
-            touched.extend(self.limit(config));
+            touched.extend(self.check_target_limit(config));
         }
         touched.sort_unstable();
         touched.dedup();
-        self.note_versions(&touched);
+        self.update_announced_versions(&touched);
         let changes = self.reconcile(&touched, now_ms);
         self.drop_ended(touched.into_iter());
         changes
     }
 
-    /// Changes how target keys are computed. For each job that is like a change of its settings.
+    /// Changes how target keys are computed, which each job treats like a change of its settings.
     /// Returns the jobs to `reconcile`.
-    pub(super) fn set_identity(&mut self, identity: Identity, now_ms: i64) -> Vec<usize> {
-        if std::mem::replace(&mut self.identity, identity) == identity {
+    pub(super) fn set_key_kind(&mut self, identity: Identity, now_ms: i64) -> Vec<usize> {
+        if std::mem::replace(&mut self.key_kind, identity) == identity {
             return Vec::new();
         }
         for job in self.jobs.iter_mut().filter(|job| !job.is_removed) {
-            let versions = job.versions.last().into_iter().chain(job.awaited());
-            for config in Vec::from_iter(versions.map(|one| one.config.clone())) {
-                job.take(Version::new(config, identity, now_ms), None);
-                job.build(Relabelled::default());
+            let versions = job.versions.last().into_iter().chain(job.pending_version());
+            for config in Vec::from_iter(versions.map(|version| version.config.clone())) {
+                job.add_version(JobSettingsVersion::new(config, identity, now_ms), None);
+                job.build(RelabelledTargets::default());
             }
         }
         let all = Vec::from_iter(0..self.jobs.len());
-        self.note_versions(&all);
+        self.update_announced_versions(&all);
         all
     }
 
@@ -245,52 +251,62 @@ impl Jobs {
 
     /// Drops the targets that were relabelled for a reload, but not used by it.
     pub(super) fn end_reload(&mut self) {
-        self.upcoming.clear();
+        self.reload_targets.clear();
     }
 
-    fn named(&mut self, name: &str) -> Option<&mut Job> {
+    fn by_name_mut(&mut self, name: &str) -> Option<&mut Job> {
         self.jobs.get_mut(*self.index.get(name)?)
     }
 
-    /// What relabels a job's targets for new settings; `None` if that needs no relabelling.
-    fn basis_for(&self, config: &Arc<ScrapeConfig>) -> Option<Basis> {
+    /// The inputs for relabelling a job's targets with new settings; `None` if no relabelling is
+    /// needed now.
+    fn relabel_input_for(&self, config: &Arc<ScrapeConfig>) -> Option<RelabelInput> {
         let job = &self.jobs[*self.index.get(&config.job_name)?];
-        job.basis_for(config, self.identity)
+        job.relabel_input_for(config, self.key_kind)
     }
 
     /// Applies one update of discovery.
-    pub(super) fn update(&mut self, update: Update, now_ms: i64) -> Vec<Change> {
-        let touched = self.find_targets(update, Relabelled::default(), now_ms);
+    pub(super) fn update(&mut self, update: DiscoveryUpdate, now_ms: i64) -> Vec<Change> {
+        let touched = self.build_targets(update, RelabelledTargets::default(), now_ms);
         let changes = self.reconcile(&touched, now_ms);
         self.finish(changes)
     }
 
     /// Builds a job's targets from an update, and returns the jobs to `reconcile`.
-    fn find_targets(&mut self, update: Update, relabelled: Relabelled, now_ms: i64) -> Vec<usize> {
+    fn build_targets(
+        &mut self,
+        update: DiscoveryUpdate,
+        relabelled: RelabelledTargets,
+        now_ms: i64,
+    ) -> Vec<usize> {
         // The update may be for a job that a reload has just removed.
         let Some(&index) = self.index.get(&update.job_name) else {
             return Vec::new();
         };
-        if self.jobs[index].discover(update, relabelled, now_ms) {
-            self.note_versions(&[index]);
+        if self.jobs[index].apply_update(update, relabelled, now_ms) {
+            self.update_announced_versions(&[index]);
             self.note_wait(index);
         }
         let config = self.jobs[index].stored_in.clone();
         let mut touched = vec![index];
         if let Some(config) = config {
-            touched.extend(self.limit(&config).into_iter().filter(|one| *one != index));
+            touched.extend(
+                self.check_target_limit(&config)
+                    .into_iter()
+                    .filter(|other| *other != index),
+            );
         }
         touched
     }
 
     /// Checks a stored configuration's target limit. Returns the jobs whose state has changed.
-    fn limit(&mut self, config: &Arc<str>) -> Vec<usize> {
-        let Some(of_config) = self.of_config.get(config) else {
+    fn check_target_limit(&mut self, config: &Arc<str>) -> Vec<usize> {
+        let Some(of_config) = self.by_stored_config.get(config) else {
             return Vec::new();
         };
         let found = |index: &usize| {
             let newest = self.jobs[*index].versions.last();
-            newest.map_or(0, |version| version.found.len())
+            newest.map_or(0, |version| version.targets.len())
         };
         let targets: usize = of_config.iter().map(found).sum();
         let is_over = self.targets_max > 0 && targets as u64 > self.targets_max;
@@ -316,15 +332,15 @@ impl Jobs {
     }
 
     /// Removes the job from the index of jobs by stored configuration.
-    fn leave_config(&mut self, index: usize) {
+    fn unindex_stored_job(&mut self, index: usize) {
         let job = &self.jobs[index];
         let Some(config) = job.stored_in.as_ref().filter(|_| !job.is_removed) else {
             return;
         };
-        if let Some(of_config) = self.of_config.get_mut(config) {
+        if let Some(of_config) = self.by_stored_config.get_mut(config) {
             of_config.remove(&index);
             if of_config.is_empty() {
-                self.of_config.remove(config);
+                self.by_stored_config.remove(config);
             }
         }
     }
@@ -333,7 +349,7 @@ impl Jobs {
     fn drop_ended(&mut self, indexes: impl DoubleEndedIterator<Item = usize>) {
         for index in indexes.rev() {
             let job = &self.jobs[index];
-            if !job.is_removed || !job.sent.is_empty() || job.versions.len() > 1 {
+            if !job.is_removed || !job.assignments.is_empty() || job.versions.len() > 1 {
                 continue;
             }
             self.index.remove(&job.name);
@@ -347,7 +363,7 @@ impl Jobs {
                 *place = index;
             }
             let of = moved.stored_in.as_ref().filter(|_| !moved.is_removed);
-            if let Some(of_config) = of.and_then(|config| self.of_config.get_mut(config)) {
+            if let Some(of_config) = of.and_then(|config| self.by_stored_config.get_mut(config)) {
                 of_config.remove(&last);
                 of_config.insert(index);
             }
@@ -359,93 +375,100 @@ impl Jobs {
         self.versions.clone()
     }
 
-    /// `job_versions`, followed by the entry for `HeavyTarget::LAYOUT`.
-    pub(super) fn announced(&self) -> Arc<[JobVersion]> {
-        self.announced.clone()
+    /// The list that this node announces to the cluster: `job_versions`, followed by an entry for
+    /// `HeavyTarget::LAYOUT` with a hash of the settings that determine the jobs' targets.
+    pub(super) fn announced_versions(&self) -> Arc<[JobVersion]> {
+        self.announced_versions.clone()
     }
 
     /// Updates the settings hashes that this node announces to the cluster for the `touched` jobs.
-    fn note_versions(&mut self, touched: &[usize]) {
+    fn update_announced_versions(&mut self, touched: &[usize]) {
         let jobs = || touched.iter().map(|index| &self.jobs[*index]);
         let ids: HashSet<JobId> = jobs().map(|job| job.id).collect();
-        let kept = self.versions.iter().filter(|one| !ids.contains(&one.job));
+        let kept = self
+            .versions
+            .iter()
+            .filter(|version| !ids.contains(&version.job));
         let mut versions: Vec<JobVersion> = kept.copied().collect();
-        versions.extend(jobs().filter_map(Job::shared_version));
+        versions.extend(jobs().filter_map(Job::announced_version));
         // The stable sort is fast on nearly sorted input.
         versions.sort();
         let shared = self
             .jobs
             .iter()
-            .filter(|job| job.shared_version().is_some());
-        let layouts = shared.filter_map(|job| Some(job.versions.last()?.layout));
+            .filter(|job| job.announced_version().is_some());
+        let layouts = shared.filter_map(|job| Some(job.versions.last()?.layout_hash));
         let layout = JobVersion {
             job: HeavyTarget::LAYOUT,
             config_hash: layouts.fold(0, u64::wrapping_add),
             since_ms: 0,
         };
-        self.announced = versions.iter().copied().chain([layout]).collect();
+        self.announced_versions = versions.iter().copied().chain([layout]).collect();
         self.versions = versions.into();
     }
 
-    /// The sorted names of clustered jobs with a discovery source that has not answered yet. Jobs
-    /// with foreign discovery count only if `with_stored`.
-    pub(super) fn unanswered(&self, with_stored: bool) -> Vec<&str> {
-        let open = self.open(with_stored);
+    /// The sorted names of clustered jobs with a discovery source that has not responded yet. Jobs
+    /// whose discovery servers are not chosen by the configuration file count only if
+    /// `with_stored`.
+    pub(super) fn names_awaiting_discovery(&self, with_stored: bool) -> Vec<&str> {
+        let open = self.awaiting_discovery(with_stored);
         let mut names: Vec<&str> = open.map(|job| job.name.as_str()).collect();
         names.extend(self.awaits_monitors.then_some("kubernetes_monitors"));
         names.sort_unstable();
         names
     }
 
-    /// Whether every discovery source of the clustered jobs has answered. Jobs with foreign
-    /// discovery count only if `with_stored`.
-    pub(super) fn have_answered(&self, with_stored: bool) -> bool {
-        !self.awaits_monitors && self.open(with_stored).next().is_none()
+    /// Whether every discovery source of the clustered jobs has responded. Jobs whose discovery
+    /// servers are not chosen by the configuration file count only if `with_stored`.
+    pub(super) fn is_discovery_complete(&self, with_stored: bool) -> bool {
+        !self.awaits_monitors && self.awaiting_discovery(with_stored).next().is_none()
     }
 
-    fn open(&self, with_stored: bool) -> impl Iterator<Item = &Job> {
+    fn awaiting_discovery(&self, with_stored: bool) -> impl Iterator<Item = &Job> {
         let is_open = move |job: &&Job| {
-            let is_asked = with_stored || !job.has_foreign_discovery();
-            is_asked && !job.has_answered && job.shared_version().is_some()
+            let is_asked = with_stored || !job.has_untrusted_discovery();
+            is_asked && !job.has_responded && job.announced_version().is_some()
         };
         self.jobs.iter().filter(is_open)
     }
 
     pub(super) fn active_count(&self) -> usize {
-        self.jobs.iter().map(|job| job.sent.len()).sum()
+        self.jobs.iter().map(|job| job.assignments.len()).sum()
     }
 
     /// Keys of the targets of a stored configuration that this node scrapes, or is going to.
     pub(super) fn keys_of(&self, config: &str) -> impl Iterator<Item = u64> {
-        let jobs = self.of_config.get(config).into_iter().flatten();
-        jobs.flat_map(|index| self.jobs[*index].sent.keys())
+        let jobs = self.by_stored_config.get(config).into_iter().flatten();
+        jobs.flat_map(|index| self.jobs[*index].assignments.keys())
     }
 
     /// Names of the jobs of these stored configurations.
     pub(super) fn names_of(&self, configs: &[Arc<str>]) -> impl Iterator<Item = &str> {
-        let jobs = configs.iter().filter_map(|name| self.of_config.get(name));
+        let jobs = configs
+            .iter()
+            .filter_map(|name| self.by_stored_config.get(name));
         jobs.flatten().map(|index| self.jobs[*index].name.as_str())
     }
 
     /// Cluster-wide target counts of the clustered jobs, by job, zone and replica index.
-    pub(super) fn counts(&self) -> BTreeMap<(JobId, ZoneId, u8), u64> {
+    pub(super) fn target_counts(&self) -> BTreeMap<(JobId, ZoneId, u8), u64> {
         let shared = self.configured().filter_map(|job| {
             let newest = job.versions.last()?;
             newest.config.is_clustered.then_some((job.id, newest))
         });
         let counts = shared.flat_map(|(job, newest)| {
-            let zones = newest.found.zones().iter();
+            let zones = newest.targets.zones().iter();
             zones.map(move |((zone, index), count)| ((job, *zone, *index), *count))
         });
         counts.collect()
     }
 
     /// Whether the job `id` has a target at position `place` on the hash ring.
-    pub(super) fn has_place(&self, id: JobId, place: u64) -> bool {
+    pub(super) fn has_target_at(&self, id: JobId, place: u64) -> bool {
         let mut jobs = self.configured().filter(|job| job.id == id);
         jobs.any(|job| {
             let newest = job.versions.last();
-            newest.is_some_and(|version| version.found.has_place(place))
+            newest.is_some_and(|version| version.targets.has_ring_position(place))
         })
     }
 
@@ -472,13 +495,13 @@ impl Jobs {
     fn in_order(&self) -> Vec<&Job> {
         let mut jobs: Vec<&Job> = self.jobs.iter().collect();
         jobs.sort_by(|a, b| {
-            (a.is_removed, &a.stored_in, a.nth).cmp(&(b.is_removed, &b.stored_in, b.nth))
+            (a.is_removed, &a.stored_in, a.position).cmp(&(b.is_removed, &b.stored_in, b.position))
         });
         jobs
     }
 
-    /// The changes that the shards need for these jobs. Of a large job's, [`Jobs::resume`] gives
-    /// the rest.
+    /// Returns the changes that the shards need for the jobs at the `touched` indexes. For a large
+    /// job it returns only the first part, and [`Jobs::resume`] gives the rest.
     pub(super) fn reconcile(&mut self, touched: &[usize], now_ms: i64) -> Vec<Change> {
         let touched = [touched, &self.yield_targets(touched)].concat();
         let ownership = Ownership {
@@ -491,8 +514,9 @@ impl Jobs {
             let job = &mut self.jobs[*index];
             let mut change: Change = vec![Default::default(); self.shard_count];
             job.reconcile(ownership, CHECKED_PER_TURN_MAX, &mut change);
-            self.successors.expect(std::mem::take(&mut job.gone));
-            if job.is_unfinished() && !self.unfinished.contains(&job.name) {
+            self.successors
+                .schedule(std::mem::take(&mut job.removed_targets));
+            if job.has_unchecked_targets() && !self.unfinished.contains(&job.name) {
                 self.unfinished.push_back(job.name.clone());
             }
             (!change.iter().all(is_empty)).then_some(change)
@@ -505,7 +529,7 @@ impl Jobs {
         !self.unfinished.is_empty()
     }
 
-    /// The next of the changes that `reconcile` has left for later.
+    /// Returns the next part of the changes that `reconcile` has left for later.
     pub(super) fn resume(&mut self) -> Option<Change> {
         let name = self.unfinished.pop_front()?;
         let index = *self.index.get(&name)?;
@@ -513,8 +537,9 @@ impl Jobs {
         let mut change: Change = vec![Default::default(); self.shard_count];
         let timelines = [self.timeline.as_deref(), None];
         job.resume(timelines, CHECKED_PER_TURN_MAX, &mut change);
-        self.successors.expect(std::mem::take(&mut job.gone));
-        match job.is_unfinished() {
+        self.successors
+            .schedule(std::mem::take(&mut job.removed_targets));
+        match job.has_unchecked_targets() {
             true => self.unfinished.push_back(name),
             false => self.drop_ended([index].into_iter()),
         }
@@ -529,20 +554,22 @@ impl Jobs {
         changes
     }
 
-    /// Records whether the job at `index` is waiting. Later changes do not extend a wait.
+    /// Records whether new settings of the job at `index` wait for their discovery sources. Later
+    /// changes do not extend the deadline.
     fn note_wait(&mut self, index: usize) {
-        let (job, waits) = (&self.jobs[index], &mut self.waits);
-        if job.awaited().is_some() {
-            let end = waits.ends.entry(job.name.clone());
+        let job = &self.jobs[index];
+        let waits = &mut self.discovery_waits;
+        if job.pending_version().is_some() {
+            let end = waits.deadlines.entry(job.name.clone());
             end.or_insert_with(|| Instant::now() + WAIT_MAX);
         } else {
-            waits.has_ended |= waits.ends.remove(&job.name).is_some();
+            waits.has_ended |= waits.deadlines.remove(&job.name).is_some();
         }
     }
 
     /// Completes when [`Jobs::end_waits`] has work to do.
     pub(super) fn wait_overdue(&self) -> impl Future<Output = ()> + use<> {
-        let first = self.waits.ends.values().min().copied();
+        let first = self.discovery_waits.deadlines.values().min().copied();
         async move {
             match first {
                 Some(end) => tokio::time::sleep_until(end).await,
@@ -551,10 +578,14 @@ impl Jobs {
         }
     }
 
-    /// Applies the settings that have waited too long to the present groups. Returns the jobs to
-    /// `reconcile`.
+    /// Applies the settings that have waited too long for their sources to the current groups.
+    /// Returns the jobs to `reconcile`.
     pub(super) fn end_waits(&mut self, now: Instant, now_ms: i64) -> Vec<usize> {
-        let overdue = self.waits.ends.iter().filter(|(_, end)| **end <= now);
+        let overdue = self
+            .discovery_waits
+            .deadlines
+            .iter()
+            .filter(|(_, end)| **end <= now);
         let mut touched = Vec::from_iter(overdue.map(|(name, _)| self.index[name]));
         for index in touched.clone() {
             let job = &mut self.jobs[index];
@@ -563,37 +594,45 @@ impl Jobs {
                 "the job's new discovery has given no usable targets in {WAIT_MAX:?}; its new \
                  settings now apply to the old targets"
             );
-            job.stop_waiting(now_ms);
+            job.apply_pending_version(now_ms);
             if let Some(config) = job.stored_in.clone() {
-                touched.extend(self.limit(&config));
+                touched.extend(self.check_target_limit(&config));
             }
             self.note_wait(index);
         }
         touched.sort_unstable();
         touched.dedup();
-        self.note_versions(&touched);
+        self.update_announced_versions(&touched);
         touched
     }
 
-    /// `configs`, with the present settings in place of those that will have to wait.
-    pub(super) fn without_awaited(&self, configs: &[Arc<ScrapeConfig>]) -> Vec<Arc<ScrapeConfig>> {
+    /// Returns `configs`, with the current settings in place of those that will have to wait for
+    /// their discovery sources.
+    pub(super) fn effective_configs(
+        &self,
+        configs: &[Arc<ScrapeConfig>],
+    ) -> Vec<Arc<ScrapeConfig>> {
         let present = |config: &ScrapeConfig| {
             let job = &self.jobs[*self.index.get(&config.job_name)?];
-            let newest = job.versions.last().filter(|_| job.must_await(config))?;
+            let newest = job
+                .versions
+                .last()
+                .filter(|_| job.must_await_discovery(config))?;
             Some(&newest.config)
         };
         Vec::from_iter(
             configs
                 .iter()
-                .map(|one| present(one).unwrap_or(one).clone()),
+                .map(|job| present(job).unwrap_or(job).clone()),
         )
     }
 
-    /// The settings of all jobs, if a wait has ended since the last call.
+    /// The settings of all jobs, if any job has stopped waiting for its discovery sources since the
+    /// last call.
     pub(super) fn take_settings_after_wait(&mut self) -> Option<Vec<Arc<ScrapeConfig>>> {
-        std::mem::take(&mut self.waits.has_ended).then(|| {
+        std::mem::take(&mut self.discovery_waits.has_ended).then(|| {
             let newest = self.configured().filter_map(|job| job.versions.last());
-            newest.map(|one| one.config.clone()).collect()
+            newest.map(|version| version.config.clone()).collect()
         })
     }
 
@@ -606,20 +645,20 @@ impl Jobs {
     ) -> Vec<Change> {
         let mut reassigning = self.begin_reassigning(timeline, now_ms);
         loop {
-            if let Some(changes) = self.reassign_some(&mut reassigning) {
+            if let Some(changes) = self.reassign_batch(&mut reassigning) {
                 return changes;
             }
         }
     }
 
-    /// Like [`Jobs::set_timeline`], but leaves the work to [`Jobs::reassign_some`].
+    /// Like [`Jobs::set_timeline`], but leaves the work to [`Jobs::reassign_batch`].
     pub(super) fn begin_reassigning(
         &mut self,
         timeline: Option<Arc<Timeline>>,
         now_ms: i64,
-    ) -> Reassigning {
+    ) -> Reassignment {
         self.unfinished.clear();
-        Reassigning {
+        Reassignment {
             before: std::mem::replace(&mut self.timeline, timeline),
             now_ms,
             changes: Vec::new(),
@@ -627,11 +666,12 @@ impl Jobs {
     }
 
     /// Checks some targets of one job. Returns all changes once no target is left.
-    pub(super) fn reassign_some(&mut self, state: &mut Reassigning) -> Option<Vec<Change>> {
-        let (timeline, before) = (self.timeline.as_deref(), state.before.as_deref());
+    pub(super) fn reassign_batch(&mut self, state: &mut Reassignment) -> Option<Vec<Change>> {
+        let timeline = self.timeline.as_deref();
+        let before = state.before.as_deref();
         let begun = state.changes.len();
         if let Some(change) = state.changes.last_mut()
-            && self.jobs[begun - 1].is_unfinished()
+            && self.jobs[begun - 1].has_unchecked_targets()
         {
             self.jobs[begun - 1].resume([timeline, before], CHECKED_PER_TURN_MAX, change);
         } else if let Some(job) = self.jobs.get_mut(begun) {
@@ -641,12 +681,13 @@ impl Jobs {
                 now_ms: state.now_ms,
             };
             let mut change: Change = vec![Default::default(); self.shard_count];
-            job.check_owners();
+            job.mark_owners_unchecked();
             job.reconcile(ownership, CHECKED_PER_TURN_MAX, &mut change);
             state.changes.push(change);
         } else {
             for job in &mut self.jobs {
-                self.successors.expect(std::mem::take(&mut job.gone));
+                self.successors
+                    .schedule(std::mem::take(&mut job.removed_targets));
             }
             self.drop_ended(0..begun);
             let is_empty = |(gone, new): &(Vec<_>, Vec<_>)| gone.is_empty() && new.is_empty();

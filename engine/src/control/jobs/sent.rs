@@ -6,34 +6,35 @@ use ringscrape_shard::internal::{OwnSlots, Until};
 use ringscrape_target::CompactTarget;
 use std::sync::Arc;
 
-/// The assignment that follows when another ends.
+/// A target's queued assignment, which starts when its current assignment ends.
 pub(super) type Next = (Arc<CompactTarget>, OwnSlots);
 
-/// The assignments that the shards have of one job, by target key.
+/// The assignments of one job that the shards have been sent, by target key.
 #[derive(Default)]
-pub(super) struct Sent {
-    current: Vec<Current>,
+pub(super) struct SentAssignments {
+    current: Vec<CurrentAssignment>,
     /// Finds entries of `current`. A hash table may be half empty, so it holds only indexes.
     by_key: HashTable<u32>,
     hasher: RandomState,
-    /// Kept apart, because most assignments have no end.
-    ends: AHashMap<u64, End>,
+    /// The ends of assignments, by target key. They are stored separately, because most assignments
+    /// have no end.
+    ends: AHashMap<u64, AssignmentEnd>,
 }
 
 /// A target, and the start of the period in which this node scrapes it.
-pub(super) struct Current {
-    /// That of `target`. With it, listing a million keys takes milliseconds.
+pub(super) struct CurrentAssignment {
+    /// A copy of the key of `target`, so that listing a million keys takes only milliseconds.
     key: u64,
     pub(super) target: Arc<CompactTarget>,
     pub(super) from_ms: i64,
 }
 
-struct End {
+struct AssignmentEnd {
     until: Until,
     next: Option<Box<Next>>,
 }
 
-impl Sent {
+impl SentAssignments {
     pub(super) fn len(&self) -> usize {
         self.current.len()
     }
@@ -42,15 +43,15 @@ impl Sent {
         self.current.is_empty()
     }
 
-    pub(super) fn iter(&self) -> impl ExactSizeIterator<Item = &Current> {
+    pub(super) fn iter(&self) -> impl ExactSizeIterator<Item = &CurrentAssignment> {
         self.current.iter()
     }
 
     pub(super) fn keys(&self) -> impl ExactSizeIterator<Item = u64> {
-        self.iter().map(|one| one.key)
+        self.iter().map(|current| current.key)
     }
 
-    pub(super) fn get(&self, key: u64) -> Option<&Current> {
+    pub(super) fn get(&self, key: u64) -> Option<&CurrentAssignment> {
         self.find(key).map(|index| &self.current[index])
     }
 
@@ -61,7 +62,7 @@ impl Sent {
     }
 
     /// The period of an assignment, and the assignment that is queued behind it.
-    pub(super) fn plan(&self, current: &Current) -> (OwnSlots, Option<&Next>) {
+    pub(super) fn schedule_of(&self, current: &CurrentAssignment) -> (OwnSlots, Option<&Next>) {
         let end = self.ends.get(&current.key);
         let slots = OwnSlots {
             from_ms: current.from_ms,
@@ -71,19 +72,21 @@ impl Sent {
         (slots, end.and_then(|end| end.next.as_deref()))
     }
 
-    /// Records an assignment. `next` counts only if that has an end.
+    /// Records an assignment. `next` is ignored unless `slots` has an end.
     pub(super) fn insert(
         &mut self,
         target: Arc<CompactTarget>,
         slots: OwnSlots,
         next: Option<Next>,
     ) {
-        let (key, from_ms, next) = (target.key.0, slots.from_ms, next.map(Box::new));
+        let key = target.key.0;
+        let from_ms = slots.from_ms;
+        let next = next.map(Box::new);
         match slots.until {
-            Some(until) => self.ends.insert(key, End { until, next }),
+            Some(until) => self.ends.insert(key, AssignmentEnd { until, next }),
             None => self.ends.remove(&key),
         };
-        let current = Current {
+        let current = CurrentAssignment {
             key,
             target,
             from_ms,
@@ -92,9 +95,11 @@ impl Sent {
             self.current[index] = current;
             return;
         }
-        let (hash, index) = (self.hasher.hash_one(key), self.current.len() as u32);
+        let hash = self.hasher.hash_one(key);
+        let index = self.current.len() as u32;
         self.current.push(current);
-        (self.by_key).insert_unique(hash, index, hash_at(&self.current, &self.hasher));
+        self.by_key
+            .insert_unique(hash, index, hash_at(&self.current, &self.hasher));
     }
 
     pub(super) fn remove(&mut self, key: u64) -> Option<Arc<CompactTarget>> {
@@ -104,15 +109,16 @@ impl Sent {
         let (index, _) = found.ok()?.remove();
         let removed = self.current.swap_remove(index as usize);
         if let Some(moved) = self.current.get(index as usize) {
-            let (hash, former) = (self.hasher.hash_one(moved.key), self.current.len() as u32);
-            let entry = self.by_key.find_mut(hash, |one| *one == former);
+            let hash = self.hasher.hash_one(moved.key);
+            let former = self.current.len() as u32;
+            let entry = self.by_key.find_mut(hash, |stored| *stored == former);
             *entry.expect("BUG: an assignment is not in the table") = index;
         }
         Some(removed.target)
     }
 
     /// Once the current assignment has ended, switches to the queued one or forgets the target.
-    pub(super) fn settle(&mut self, key: u64, now_ms: i64) {
+    pub(super) fn advance(&mut self, key: u64, now_ms: i64) {
         while let Some(end) = self.ends.get_mut(&key)
             && end.until.at_ms <= now_ms
         {
@@ -123,18 +129,20 @@ impl Sent {
         }
     }
 
-    /// Makes room for `count` targets in all, so that the table need not grow step by step.
+    /// Reserves capacity for `count` targets in all, so that the table need not grow step by step.
     pub(super) fn reserve(&mut self, count: usize) {
         let missing = count.saturating_sub(self.len());
         self.current.reserve(missing);
-        (self.by_key).reserve(missing, hash_at(&self.current, &self.hasher));
+        self.by_key
+            .reserve(missing, hash_at(&self.current, &self.hasher));
     }
 
     /// Frees the memory of tables that are mostly empty.
     pub(super) fn shrink_if_sparse(&mut self) {
         if self.current.len() < self.current.capacity() / 4 {
             self.current.shrink_to_fit();
-            (self.by_key).shrink_to_fit(hash_at(&self.current, &self.hasher));
+            self.by_key
+                .shrink_to_fit(hash_at(&self.current, &self.hasher));
         }
         if self.ends.len() < self.ends.capacity() / 4 {
             self.ends.shrink_to_fit();
@@ -143,7 +151,10 @@ impl Sent {
 }
 
 /// Gives the hash of the key of the assignment at an index.
-fn hash_at<'a>(current: &'a [Current], hasher: &'a RandomState) -> impl Fn(&u32) -> u64 + 'a {
+fn hash_at<'a>(
+    current: &'a [CurrentAssignment],
+    hasher: &'a RandomState,
+) -> impl Fn(&u32) -> u64 + 'a {
     |index| hasher.hash_one(current[*index as usize].key)
 }
 
@@ -156,31 +167,36 @@ mod tests {
     use std::collections::BTreeMap;
 
     proptest! {
-        #[test]
-        fn assignments_are_kept_as_in_a_map(
-            steps in prop::collection::vec((0..40_usize, any::<bool>()), 0..200)
-        ) {
-            let mut jobs = Jobs::new(1);
-            jobs.apply(&[configured("j", None)], 0, 0);
-            jobs.update(found("j", 40), 0);
-            let targets = Vec::from_iter(jobs.targets().iter().cloned());
-            let (mut sent, mut expected) = (Sent::default(), BTreeMap::new());
-            for (from_ms, (nth, is_added)) in (0..).zip(steps) {
-                let (target, key) = (targets[nth].clone(), targets[nth].key.0);
-                if is_added {
-                    let slots = OwnSlots { from_ms, after_crash: false, until: None };
-                    sent.insert(target, slots, None);
-                    expected.insert(key, from_ms);
-                } else {
-                    let removed = sent.remove(key).map(|one| one.key.0);
-                    prop_assert_eq!(removed, expected.remove(&key).map(|_| key));
-                    sent.shrink_if_sparse();
-                }
-                prop_assert_eq!(sent.len(), expected.len());
-                for key in targets.iter().map(|one| one.key.0) {
-                    prop_assert_eq!(sent.get(key).map(|one| &one.from_ms), expected.get(&key));
+            #[test]
+            fn assignments_are_kept_as_in_a_map(
+                steps in prop::collection::vec((0..40_usize, any::<bool>()), 0..200)
+            ) {
+                let mut jobs = Jobs::new(1);
+                jobs.apply(&[configured("j", None)], 0, 0);
+                jobs.update(found("j", 40), 0);
+                let targets = Vec::from_iter(jobs.targets().iter().cloned());
+                let mut sent = SentAssignments::default();
+    let mut expected = BTreeMap::new();
+                for (from_ms, (nth, is_added)) in (0..).zip(steps) {
+                    let target = targets[nth].clone();
+    let key = targets[nth].key.0;
+                    if is_added {
+                        let slots = OwnSlots { from_ms, after_crash: false, until: None };
+                        sent.insert(target, slots, None);
+                        expected.insert(key, from_ms);
+                    } else {
+                        let removed = sent.remove(key).map(|target| target.key.0);
+                        prop_assert_eq!(removed, expected.remove(&key).map(|_| key));
+                        sent.shrink_if_sparse();
+                    }
+                    prop_assert_eq!(sent.len(), expected.len());
+                    for key in targets.iter().map(|target| target.key.0) {
+                        prop_assert_eq!(
+                            sent.get(key).map(|current| &current.from_ms),
+                            expected.get(&key)
+                        );
+                    }
                 }
             }
         }
-    }
 }

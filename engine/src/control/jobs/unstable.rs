@@ -11,12 +11,12 @@ const CHANGES_MIN: u32 = 3;
 
 /// Counts the label changes in one job's targets.
 #[derive(Debug, Default)]
-pub(super) struct Unstable {
+pub(super) struct LabelChurn {
     /// The number of changes, by label name.
     changes: BTreeMap<String, u32>,
 }
 
-impl Unstable {
+impl LabelChurn {
     /// Records an update that replaced the targets `gone` with `new`. Returns a label's name once,
     /// when it reaches `CHANGES_MIN` changes.
     pub(super) fn observe(
@@ -24,7 +24,7 @@ impl Unstable {
         gone: &[Arc<CompactTarget>],
         new: &[Arc<CompactTarget>],
     ) -> Option<String> {
-        let replica = |target: &Arc<CompactTarget>| target.spot.replica.index;
+        let replica = |target: &Arc<CompactTarget>| target.placement_key.replica.index;
         let gone: HashMap<([&str; 3], u8), &Arc<CompactTarget>> = gone
             .iter()
             .map(|target| ((target.url_pieces(), replica(target)), target))
@@ -33,8 +33,8 @@ impl Unstable {
             .iter()
             .filter_map(|target| {
                 let former = gone.get(&(target.url_pieces(), replica(target)))?;
-                let moves = former.spot != target.spot;
-                moves.then(|| only_change(former, target)).flatten()
+                let moves = former.placement_key != target.placement_key;
+                moves.then(|| only_changed_label(former, target)).flatten()
             })
             .collect();
         changed.sort_unstable();
@@ -52,9 +52,10 @@ impl Unstable {
 }
 
 /// The label whose value is the only difference between two targets.
-fn only_change<'a>(former: &CompactTarget, target: &'a CompactTarget) -> Option<&'a str> {
+fn only_changed_label<'a>(former: &CompactTarget, target: &'a CompactTarget) -> Option<&'a str> {
     let mut change = None;
-    let (mut before, mut after) = (former.labels.iter(), target.labels.iter());
+    let mut before = former.labels.iter();
+    let mut after = target.labels.iter();
     loop {
         match (before.next(), after.next()) {
             (None, None) => return change,
@@ -96,11 +97,14 @@ mod tests {
         };
         let found =
             ringscrape_target::targets(&config.scrape_configs[0], &[Arc::new(group)]).targets;
-        found.iter().map(|one| Arc::new((&**one).into())).collect()
+        found
+            .iter()
+            .map(|target| Arc::new((&**target).into()))
+            .collect()
     }
 
     fn reported(clustering: &str, steps: &[(&str, &str)]) -> Vec<String> {
-        let mut unstable = Unstable::default();
+        let mut unstable = LabelChurn::default();
         let steps: Vec<_> = steps
             .iter()
             .map(|(a, b)| targets(clustering, a, b))
@@ -128,7 +132,7 @@ mod tests {
         let places = |clustering: &str, revision: &str| {
             let mut all: Vec<_> = targets(clustering, revision, "a")
                 .into_iter()
-                .map(|target| target.spot.key.0)
+                .map(|target| target.placement_key.key.0)
                 .collect();
             all.sort_unstable();
             all

@@ -1,6 +1,6 @@
 //! One version of a job's settings, and the targets built from it.
 
-use super::unstable::Unstable;
+use super::unstable::LabelChurn;
 use crate::task;
 use ringscrape_assignment::SettingsVersion;
 use ringscrape_cluster::PlacementKey;
@@ -8,13 +8,13 @@ use ringscrape_config::{ScrapeConfig, settings_hash, targets_hash};
 use ringscrape_discovery::TargetGroup;
 use ringscrape_model::labels::Labels;
 use ringscrape_shard::internal::ForcedError;
-use ringscrape_target::{CompactTarget, Identity, IndexChanges, Keys, Prepared, TargetSet};
+use ringscrape_target::{CompactTarget, Identity, IndexChanges, Keys, PreparedUpdate, TargetSet};
 use std::collections::BTreeMap;
 use std::sync::{Arc, LazyLock};
 use tracing::{info, warn};
 
 /// Relabelling or freeing more targets than this would delay other work.
-const FEW_TARGETS_MAX: usize = 20_000;
+const INLINE_TARGETS_MAX: usize = 20_000;
 
 /// The hash by which nodes compare a job's settings. Nodes that compute target keys differently
 /// must not share the job, so their hashes differ too.
@@ -25,9 +25,8 @@ pub(super) fn shared_hash(config: &ScrapeConfig, identity: Identity) -> u64 {
     }
 }
 
-/// The kind of key that the targets of a job get. Only those of a job that nodes share have to suit
-/// other nodes.
-fn identity_of(config: &ScrapeConfig, of_cluster: Identity) -> Identity {
+/// The kind of key that a job's targets get. Only clustered jobs have to use the cluster's kind.
+fn key_kind_of(config: &ScrapeConfig, of_cluster: Identity) -> Identity {
     match config.is_clustered {
         true => of_cluster,
         false => Identity::Labels,
@@ -42,83 +41,86 @@ fn threads() -> usize {
 }
 
 /// Drops `found`, on another thread if it belongs to a job with many targets.
-fn free(found: impl Send + 'static, target_count: usize) {
-    if target_count > FEW_TARGETS_MAX {
+fn drop_in_background(found: impl Send + 'static, target_count: usize) {
+    if target_count > INLINE_TARGETS_MAX {
         // If the thread cannot be started, the targets are dropped here.
         let thread = std::thread::Builder::new().name("relabel".into());
         let _ = thread.spawn(move || drop(found));
     }
 }
 
-/// The keys of a version's targets. It may be the last to hold them.
-pub(super) struct FoundKeys(pub(super) Keys);
+/// The keys of a version's targets. This may hold the last reference to many targets, so it frees
+/// them on another thread.
+pub(super) struct TargetKeys(pub(super) Keys);
 
-impl Drop for FoundKeys {
+impl Drop for TargetKeys {
     fn drop(&mut self) {
         let count = self.0.targets_held();
-        free(std::mem::take(&mut self.0), count);
+        drop_in_background(std::mem::take(&mut self.0), count);
     }
 }
 
-/// All that another thread needs to relabel a job's targets.
-pub(super) struct Basis {
-    found: TargetSet,
+/// The inputs that another thread needs to relabel a job's targets.
+pub(super) struct RelabelInput {
+    targets: TargetSet,
     config: Arc<ScrapeConfig>,
-    identity: Identity,
+    key_kind: Identity,
 }
 
-impl Basis {
+impl RelabelInput {
     pub(super) fn new(found: TargetSet, config: Arc<ScrapeConfig>, identity: Identity) -> Self {
         Self {
-            found,
-            identity: identity_of(&config, identity),
+            targets: found,
+            key_kind: key_kind_of(&config, identity),
             config,
         }
     }
 
-    /// Relabels in the background. With many targets that takes all cores for seconds, so it gives
-    /// way to scrapes and pages.
-    pub(super) fn prepare(&self, groups: &[Arc<TargetGroup>]) -> Prepared {
+    /// Relabels `groups`; call it off the control thread. With many targets that takes all cores
+    /// for seconds, so it runs at a lower priority than scrapes and the API.
+    pub(super) fn prepare(&self, groups: &[Arc<TargetGroup>]) -> PreparedUpdate {
         let counts = groups.iter().map(|group| group.target_count());
-        match counts.sum::<usize>() > FEW_TARGETS_MAX {
-            true => task::with_low_priority("relabel", || self.prepare_at_once(groups)),
-            false => self.prepare_at_once(groups),
+        match counts.sum::<usize>() > INLINE_TARGETS_MAX {
+            true => task::with_low_priority("relabel", || self.prepare_inline(groups)),
+            false => self.prepare_inline(groups),
         }
     }
 
-    fn prepare_at_once(&self, groups: &[Arc<TargetGroup>]) -> Prepared {
-        (self.found).prepare(&self.config, self.identity, groups, threads())
+    fn prepare_inline(&self, groups: &[Arc<TargetGroup>]) -> PreparedUpdate {
+        self.targets
+            .prepare(&self.config, self.key_kind, groups, threads())
     }
 
-    /// The targets of `groups`, as a set of their own.
+    /// Relabels `groups`, and returns their targets as a new set.
     pub(super) fn build(mut self, groups: &[Arc<TargetGroup>]) -> TargetSet {
-        self.found.commit(self.prepare(groups));
-        self.found
+        self.targets.commit(self.prepare(groups));
+        self.targets
     }
 }
 
 /// A job's settings and its relabelled targets.
-pub(super) struct Version {
+pub(super) struct JobSettingsVersion {
     pub(super) config: Arc<ScrapeConfig>,
-    identity: Identity,
+    key_kind: Identity,
     /// The hash of the settings. Nodes with equal hashes share the job's targets.
     pub(super) hash: u64,
-    /// Its part of `HeavyTarget::LAYOUT`.
-    pub(super) layout: u64,
+    /// A hash of the settings that determine the job's targets. The sum over all clustered jobs is
+    /// announced as `HeavyTarget::LAYOUT`.
+    pub(super) layout_hash: u64,
     /// When this node got these settings, Unix ms.
     pub(super) since_ms: i64,
     /// All discovered targets, whoever scrapes them.
-    pub(super) found: TargetSet,
+    pub(super) targets: TargetSet,
     /// The job's borrowed targets to which these settings give the expected keys.
     pub(super) borrowed: BTreeMap<u64, Arc<CompactTarget>>,
-    /// The settings with which those were built.
-    borrowed_with: Arc<ScrapeConfig>,
+    /// The settings with which the `borrowed` targets were built.
+    borrowed_config: Arc<ScrapeConfig>,
     /// The error with which every scrape fails while `target_limit` is exceeded.
-    forced: Option<ForcedError>,
+    limit_error: Option<ForcedError>,
     /// Whether all targets have to be sent to the shards again.
-    pub(super) changes_all: bool,
-    unstable: Unstable,
-    reported: Counts,
+    pub(super) must_resend_all: bool,
+    label_churn: LabelChurn,
+    logged_counts: Counts,
 }
 
 /// The counts whose changes are logged.
@@ -130,66 +132,71 @@ struct Counts {
     is_over_limit: bool,
 }
 
-impl Drop for Version {
+impl Drop for JobSettingsVersion {
     fn drop(&mut self) {
-        self.replace_found(TargetSet::default());
+        self.replace_targets(TargetSet::default());
     }
 }
 
-impl Version {
+impl JobSettingsVersion {
     pub(super) fn new(config: Arc<ScrapeConfig>, identity: Identity, since_ms: i64) -> Self {
-        let identity = identity_of(&config, identity);
+        let identity = key_kind_of(&config, identity);
         Self {
             hash: shared_hash(&config, identity),
-            layout: targets_hash(&config) ^ u64::from(identity == Identity::UrlAndLabels),
-            borrowed_with: config.clone(),
+            layout_hash: targets_hash(&config) ^ u64::from(identity == Identity::UrlAndLabels),
+            borrowed_config: config.clone(),
             config,
-            identity,
+            key_kind: identity,
             since_ms,
-            found: TargetSet::default(),
+            targets: TargetSet::default(),
             borrowed: BTreeMap::new(),
-            forced: None,
-            changes_all: false,
-            unstable: Unstable::default(),
-            reported: Counts::default(),
+            limit_error: None,
+            must_resend_all: false,
+            label_churn: LabelChurn::default(),
+            logged_counts: Counts::default(),
         }
     }
 
-    /// The hash that these settings have where keys include the URL, unless it is their own.
-    pub(super) fn hash_by_url(&self) -> Option<u64> {
-        (self.identity != Identity::UrlAndLabels).then_some(!self.hash)
+    /// The hash that these settings would have with URL-based target keys; `None` if they already
+    /// use such keys.
+    pub(super) fn hash_with_url_keys(&self) -> Option<u64> {
+        (self.key_kind != Identity::UrlAndLabels).then_some(!self.hash)
     }
 
-    pub(super) fn replace_found(&mut self, found: TargetSet) {
-        let count = self.found.len();
-        free(std::mem::replace(&mut self.found, found), count);
+    pub(super) fn replace_targets(&mut self, found: TargetSet) {
+        let count = self.targets.len();
+        drop_in_background(std::mem::replace(&mut self.targets, found), count);
     }
 
-    pub(super) fn keys(&self) -> FoundKeys {
-        FoundKeys(Keys::new(self.found.list()))
+    pub(super) fn keys(&self) -> TargetKeys {
+        TargetKeys(Keys::new(self.targets.list()))
     }
 
     /// The found or borrowed target with this key.
     pub(super) fn get(&self, key: u64) -> Option<&Arc<CompactTarget>> {
-        self.found.get(key).or_else(|| self.borrowed.get(&key))
+        self.targets.get(key).or_else(|| self.borrowed.get(&key))
     }
 
     /// Builds the borrowed targets from their discovered labels. Returns the keys of those that
     /// have changed.
     pub(super) fn build_borrowed(&mut self, all: &BTreeMap<u64, Labels>) -> Vec<u64> {
-        let before = std::mem::replace(&mut self.borrowed_with, self.config.clone());
+        let before = std::mem::replace(&mut self.borrowed_config, self.config.clone());
         let are_all_outdated = !Arc::ptr_eq(&before, &self.config);
-        let outdated =
-            (self.borrowed).extract_if(.., |key, _| are_all_outdated || !all.contains_key(key));
+        let outdated = self
+            .borrowed
+            .extract_if(.., |key, _| are_all_outdated || !all.contains_key(key));
         let mut changed = Vec::from_iter(outdated.map(|(key, _)| key));
-        let new = (all.iter()).filter(|(key, _)| !self.borrowed.contains_key(key));
-        let (keys, targets): (Vec<u64>, _) = new.map(|(key, it)| (*key, it.clone())).unzip();
+        let new = all
+            .iter()
+            .filter(|(key, _)| !self.borrowed.contains_key(key));
+        let (keys, targets): (Vec<u64>, _) =
+            new.map(|(key, labels)| (*key, labels.clone())).unzip();
         if !keys.is_empty() {
             let groups = [Arc::new(TargetGroup {
                 targets,
                 ..TargetGroup::default()
             })];
-            let set = Basis::new(TargetSet::default(), self.config.clone(), self.identity);
+            let set = RelabelInput::new(TargetSet::default(), self.config.clone(), self.key_kind);
             let set = set.build(&groups);
             for target in keys.into_iter().filter_map(|key| set.get(key)) {
                 self.borrowed.insert(target.key.0, target.clone());
@@ -201,70 +208,72 @@ impl Version {
 
     /// A target with these labels.
     pub(super) fn with_labels(&self, labels: &Labels) -> Option<&Arc<CompactTarget>> {
-        self.found.with_labels(&self.config.job_name, labels)
+        self.targets.with_labels(&self.config.job_name, labels)
     }
 
-    pub(super) fn basis(&self) -> Basis {
-        Basis::new(self.found.clone(), self.config.clone(), self.identity)
+    pub(super) fn relabel_input(&self) -> RelabelInput {
+        RelabelInput::new(self.targets.clone(), self.config.clone(), self.key_kind)
     }
 
     /// Whether `prepared` was made from the present targets and settings.
-    pub(super) fn accepts(&self, prepared: &Prepared) -> bool {
-        self.found.accepts(prepared) && prepared.holds_for(&self.config)
+    pub(super) fn accepts(&self, prepared: &PreparedUpdate) -> bool {
+        self.targets.accepts(prepared) && prepared.is_valid_for(&self.config)
     }
 
-    /// Builds the targets from the groups, unless `prepared` has them; without either they stay.
-    /// Returns the keys of those that have changed, or `None` if that concerns all. Changes and
-    /// problems are logged only if `is_newest`.
+    /// Replaces the targets with those in `prepared`, or else builds them from `groups`; with
+    /// neither, the targets stay. Returns the keys of the changed targets, or `None` if all have
+    /// changed. Changes and problems are logged only if `is_newest`.
     pub(super) fn build(
         &mut self,
         groups: Option<&[Arc<TargetGroup>]>,
-        prepared: Option<Prepared>,
+        prepared: Option<PreparedUpdate>,
         is_newest: bool,
     ) -> Option<Vec<u64>> {
-        // Leaving the set as it is keeps an update valid that is being prepared.
+        // Do not rebuild an unchanged set, because that would invalidate an update that is being
+        // prepared.
         let is_new = |groups: &&[_]| {
             !self
-                .found
-                .is_built_from(&self.config, self.identity, groups)
+                .targets
+                .is_built_from(&self.config, self.key_kind, groups)
         };
         let prepared =
-            prepared.or_else(|| Some(self.basis().prepare_at_once(groups.filter(is_new)?)));
+            prepared.or_else(|| Some(self.relabel_input().prepare_inline(groups.filter(is_new)?)));
         let changes = prepared.map_or_else(IndexChanges::default, |prepared| {
-            let (obsolete, count) = (self.found.made_obsolete_by(&prepared), self.found.len());
-            let changes = self.found.commit(prepared);
-            free(obsolete, count);
+            let obsolete = self.targets.made_obsolete_by(&prepared);
+            let count = self.targets.len();
+            let changes = self.targets.commit(prepared);
+            drop_in_background(obsolete, count);
             changes
         });
         let counts = Counts {
-            targets: self.found.len(),
-            failed: self.found.failed_count(),
-            merged: self.found.merged(),
-            is_over_limit: self.found.exceeds_limit(),
+            targets: self.targets.len(),
+            failed: self.targets.failed_count(),
+            merged: self.targets.colocated_count(),
+            is_over_limit: self.targets.exceeds_limit(),
         };
         if is_newest {
-            self.report(&counts, &changes);
+            self.log_changes(&counts, &changes);
         }
         let forced = counts.is_over_limit.then(|| ForcedError {
             cause: "target_limit",
             message: format!(
                 "target_limit exceeded (number of targets: {}, limit: {})",
-                self.found.len_without_replicas(),
+                self.targets.len_without_replicas(),
                 self.config.target_limit
             )
             .into(),
         });
-        self.reported = counts;
-        // Another count in the message is not worth sending all assignments again.
-        let changes_all = self.forced.is_some() != forced.is_some();
-        self.changes_all |= changes_all;
-        self.forced = forced;
+        self.logged_counts = counts;
+        // A different target count in the error message is not worth sending all assignments again.
+        let changes_all = self.limit_error.is_some() != forced.is_some();
+        self.must_resend_all |= changes_all;
+        self.limit_error = forced;
         (!changes_all).then_some(changes.keys)
     }
 
     /// Whether a shard has, or is to get, this version's `target_limit` error.
     pub(super) fn may_force_errors(&self) -> bool {
-        self.forced.is_some() || self.changes_all
+        self.limit_error.is_some() || self.must_resend_all
     }
 
     /// The error with which every scrape of the target must fail, if any.
@@ -273,20 +282,21 @@ impl Version {
             cause: "blocked",
             message: reason.into(),
         });
-        self.forced.clone().or(blocked)
+        self.limit_error.clone().or(blocked)
     }
 
     /// Logs what has changed since the last build.
-    fn report(&mut self, counts: &Counts, changes: &IndexChanges) {
-        let (job, before) = (&self.config.job_name, &self.reported);
+    fn log_changes(&mut self, counts: &Counts, changes: &IndexChanges) {
+        let job = &self.config.job_name;
+        let before = &self.logged_counts;
         if counts.failed > before.failed {
-            let first = self.found.failed().next();
+            let first = self.targets.failed().next();
             let first = first.as_ref();
             warn!(
                 job,
                 targets = counts.failed,
-                first_reason = first.map(|one| display(&one.reason)),
-                first_labels = first.map(|one| debug(one.discovered.to_pairs())),
+                first_reason = first.map(|target| display(&target.reason)),
+                first_labels = first.map(|target| debug(target.discovered.to_pairs())),
                 "discovered targets cannot be scraped"
             );
         }
@@ -302,13 +312,13 @@ impl Version {
             info!(
                 job,
                 targets = counts.targets,
-                dropped = self.found.dropped_count(),
+                dropped = self.targets.dropped_count(),
                 "targets of the job changed"
             );
         }
         if self.config.is_clustered
             && before.targets > 0
-            && let Some(label) = self.unstable.observe(&changes.gone, &changes.new)
+            && let Some(label) = self.label_churn.observe(&changes.removed, &changes.added)
         {
             warn!(
                 job,
@@ -329,7 +339,7 @@ impl Version {
     }
 }
 
-impl SettingsVersion for Version {
+impl SettingsVersion for JobSettingsVersion {
     fn hash(&self) -> u64 {
         self.hash
     }
@@ -339,7 +349,7 @@ impl SettingsVersion for Version {
     }
 
     fn placement(&self, key: u64) -> Option<&PlacementKey> {
-        self.get(key).map(|target| &target.spot)
+        self.get(key).map(|target| &target.placement_key)
     }
 
     fn continues_series(&self, previous: &Self, key: u64) -> bool {

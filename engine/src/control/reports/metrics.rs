@@ -1,8 +1,8 @@
 //! Collects the statistics of the control loop and all shards into the text of `/metrics`.
 
 use super::Reporter;
-use crate::control::cluster_figures;
-use crate::control::jobs::JobFigures;
+use crate::control::cluster_stats;
+use crate::control::jobs::JobStats;
 use crate::control::shards::collect;
 use crate::server::FiguresNow;
 use crate::task;
@@ -21,65 +21,72 @@ use tokio::sync::oneshot;
 
 impl Reporter<'_> {
     /// Answers with the text of `/metrics`, once the shards have sent their counters and gauges.
-    pub(in crate::control) fn metrics(&self, answer: oneshot::Sender<String>) {
+    pub(in crate::control) fn metrics(&self, reply: oneshot::Sender<String>) {
         let mut out = Exposition::new();
         let is_ready = !matches!(self.readiness(), Readiness::Starting);
         out.sample(&READY, &[], is_ready.into());
         self.write_process(&mut out);
         self.write_sources(&mut out);
-        write_web(&mut out, &self.web.figures());
-        (self.web.pushes.iter()).for_each(|pushes| pushes.write_metrics(&mut out));
+        write_web(&mut out, &self.web.stats());
+        self.web
+            .pushes
+            .iter()
+            .for_each(|pushes| pushes.write_metrics(&mut out));
         self.folder.write_metrics(&mut out);
-        write_jobs(&mut out, &self.jobs.figures());
+        write_jobs(&mut out, &self.jobs.stats());
         ringscrape_metrics::aggregation::write(&mut out, self.aggregation, clock::now_ms());
         let clustering = self.clustering;
-        let failed = clustering.map_or(0, |one| one.failed_handovers());
-        let cluster = clustering.map(|one| {
+        let failed = clustering.map_or(0, |clustering| clustering.failed_handovers());
+        let cluster = clustering.map(|clustering| {
             (
-                one.figures(self.jobs),
-                one.fleet(self.jobs),
-                self.jobs.lists(),
+                clustering.stats(self.jobs),
+                clustering.fleet(self.jobs),
+                self.jobs.target_lists(),
             )
         });
-        let (condition, is_clustered) = (self.condition(), clustering.is_some());
+        let condition = self.health();
+        let is_clustered = clustering.is_some();
         let shared = self.shards.shared().clone();
         let speeds = self.readings.speeds.clone();
-        let asked = self.shards.ask_aside(Message::Metrics);
+        let asked = self.shards.ask_unordered(Message::Metrics);
         let limits = self
             .shards
-            .ask_aside(|answer| Message::SeriesLimits(LimitsMessage::Figures(answer)));
-        let costs = (self.shards).ask_aside(|answer| Message::Costs([].into(), answer));
+            .ask_unordered(|reply| Message::SeriesLimits(LimitsMessage::Stats(reply)));
+        let costs = self
+            .shards
+            .ask_unordered(|reply| Message::Costs([].into(), reply));
         task::spawn(async move {
             let mut wanted_per_scraped = 1.0;
-            if let Some((figures, fleet, lists)) = cluster
-                && let Some(mut figures) = figures.await
+            if let Some((stats, fleet, lists)) = cluster
+                && let Some(mut stats) = stats.await
             {
                 let counted = task::blocking(move || {
-                    count_among(&mut figures.view, &fleet, &FleetTargets::new(lists));
-                    figures
+                    count_among(&mut stats.view, &fleet, &FleetTargets::new(lists));
+                    stats
                 });
-                if let Ok(figures) = counted.await {
-                    cluster_figures::render(&mut out, &figures);
+                if let Ok(stats) = counted.await {
+                    cluster_stats::render(&mut out, &stats);
                     // Targets without room are assumed to be as large as the others.
-                    let (all, refused) = (figures.view.targets, figures.view.targets_refused);
+                    let all = stats.view.targets;
+                    let refused = stats.view.targets_refused;
                     wanted_per_scraped += refused as f64 / (all - refused).max(1) as f64;
                 }
             }
-            if let Some(answers) = collect(asked).await
+            if let Some(responses) = collect(asked).await
                 && let Some(limits) = collect(limits).await
                 && let Some(costs) = collect(costs).await
             {
                 let jobs = costs.iter().flat_map(|shard| &shard.jobs);
                 let scraped = jobs.fold(0.0, |sum, job| sum + job.samples_per_s);
                 out.sample(&WANTED_SAMPLES, &[], scraped * wanted_per_scraped);
-                let (shards, routing) = condition.adopted.clone().and(answers);
+                let (shards, routing) = condition.adopted_stats.clone().merge_with_own(responses);
                 ringscrape_metrics::series_limits::write(&mut out, &limits);
                 let mut speeds = speeds.lock().unwrap_or_else(PoisonError::into_inner);
                 ringscrape_metrics::shard_sums::write(&mut out, &shards, &shared);
-                let dropped = routing.iter().flatten().map(|one| one.dropped());
+                let dropped = routing.iter().flatten().map(|stats| stats.dropped());
                 condition.note_losses((&shards, &routing), shared.orphans());
                 if is_clustered {
-                    condition.write(&mut out);
+                    condition.write_metrics(&mut out);
                 }
                 ringscrape_metrics::endpoints::write_all(
                     &mut out,
@@ -89,7 +96,7 @@ impl Reporter<'_> {
                 );
                 ringscrape_metrics::routing::write(&mut out, &routing);
                 out.sample(&HANDOVER_TARGETS, &[("result", "failed")], failed as f64);
-                let _ = answer.send(out.into_text());
+                let _ = reply.send(out.into_text());
             }
         });
     }
@@ -130,13 +137,13 @@ impl Reporter<'_> {
         }
         out.sample(&CONFIG_SUCCESS_TIME, &[], loaded_ms as f64 / 1e3);
         if let Some(service) = self.sources.service() {
-            write_store(out, &service.store_figures());
+            write_store(out, &service.store_stats());
         }
         out.discovery(&self.discovery.status());
     }
 }
 
-fn write_jobs(out: &mut Exposition, jobs: &[JobFigures]) {
+fn write_jobs(out: &mut Exposition, jobs: &[JobStats]) {
     for job in jobs {
         let labels = [("scrape_job", job.name.as_str())];
         let mut add = |metric, value: u64| out.sample(metric, &labels, value as f64);

@@ -1,28 +1,29 @@
 //! Describes the other rooms for the API, the pages and `/metrics`, without changing them.
 //!
-//! An answer that needs the shards or the gossip thread is completed in a task. If they do not
+//! A response that needs the shards or the gossip thread is completed in a task. If they do not
 //! reply, the sender is dropped, and the API reports that.
 
 mod metrics;
 mod rate;
 
-use super::clustering::{Adopted, Clustering, Condition, Losses, Room};
+use super::clustering::{AdoptedWals, BacklogLimits, Clustering, Condition, LossTracker};
 use super::jobs::Jobs;
 use super::shards::{Shards, flatten, reply_with};
-use super::sources::Sources;
+use super::sources::ConfigSources;
 use super::web::Web;
-use crate::options::Options;
+use crate::options::EngineOptions;
 use crate::storage::WatchedFolder;
 use crate::task;
 use rate::Rate;
+use ringscrape_api::cluster::fitness::NodeFitness;
 use ringscrape_api::cluster::{
     AnswerView, ClusterView, EndpointView, Fleet, OverviewView, RefusedView, status,
 };
-use ringscrape_api::{Health, MoreQuery, ProcessStatus, Readiness, TargetStatus, TargetsView};
+use ringscrape_api::{Health, ProcessStatus, Readiness, TargetStatus, TargetsView};
 use ringscrape_cluster::member::JobId;
 use ringscrape_discovery::Discovery;
-use ringscrape_metrics::ShardFigures;
-use ringscrape_metrics::endpoints::{EndpointParts, Speeds, books_by_identity, by_identity};
+use ringscrape_metrics::ShardStats;
+use ringscrape_metrics::endpoints::{EndpointParts, Speeds, books_by_identity, by_endpoint};
 use ringscrape_metrics::shard_sums::sum_by_name;
 use ringscrape_remote_write::LastAnswer;
 use ringscrape_runtime::clock;
@@ -37,10 +38,10 @@ use tokio::sync::oneshot;
 /// What a report may read.
 pub(super) struct Reporter<'a> {
     pub(super) readings: &'a Readings,
-    pub(super) sources: &'a Sources,
+    pub(super) sources: &'a ConfigSources,
     pub(super) discovery: &'a Discovery,
     pub(super) clustering: Option<&'a Clustering>,
-    pub(super) adopted: Option<&'a Adopted>,
+    pub(super) adopted: Option<&'a AdoptedWals>,
     pub(super) jobs: &'a Jobs,
     pub(super) aggregation: &'a Aggregation,
     pub(super) shards: &'a Shards,
@@ -57,28 +58,32 @@ pub(super) struct Readings {
     samples: Arc<Mutex<Rate>>,
     speeds: Arc<Mutex<Speeds>>,
     /// Those of a process without a cluster.
-    losses: Losses,
-    room: Room,
+    losses: LossTracker,
+    backlog_limits: BacklogLimits,
 }
 
 impl Readings {
-    pub(super) fn new(started_ms: i64, options: &Options) -> Self {
+    pub(super) fn new(started_ms: i64, options: &EngineOptions) -> Self {
         Self {
             host: host_name().into(),
             started_ms,
             samples: Arc::new(Mutex::new(Rate::new(started_ms))),
             speeds: Arc::default(),
-            losses: Losses::default(),
-            room: Room::new(options),
+            losses: LossTracker::default(),
+            backlog_limits: BacklogLimits::new(options),
         }
     }
 }
 
 impl Reporter<'_> {
-    fn condition(&self) -> Condition {
-        let Readings { losses, room, .. } = self.readings;
-        let alone = || Condition::alone(losses.clone(), room.clone(), self.adopted);
-        self.clustering.map_or_else(alone, Clustering::condition)
+    fn health(&self) -> Condition {
+        let Readings {
+            losses,
+            backlog_limits,
+            ..
+        } = self.readings;
+        let alone = || Condition::standalone(losses.clone(), backlog_limits.clone(), self.adopted);
+        self.clustering.map_or_else(alone, Clustering::health)
     }
 
     pub(super) fn readiness(&self) -> Readiness {
@@ -106,21 +111,21 @@ impl Reporter<'_> {
 
     /// Replies with the cluster's members, whose target counts are not filled in, and with a
     /// snapshot of the owners from which the caller can compute them.
-    pub(super) fn cluster(&self, answer: oneshot::Sender<(ClusterView, Fleet)>) {
+    pub(super) fn cluster(&self, reply: oneshot::Sender<(ClusterView, Fleet)>) {
         let fleet = self.fleet();
         let Some(clustering) = self.clustering else {
-            let _ = answer.send((status::unclustered(&fleet), fleet));
+            let _ = reply.send((status::unclustered(&fleet), fleet));
             return;
         };
-        let figures = clustering.figures(self.jobs);
+        let stats = clustering.stats(self.jobs);
         task::spawn(async move {
-            if let Some(figures) = figures.await {
-                let _ = answer.send((figures.view, fleet));
+            if let Some(stats) = stats.await {
+                let _ = reply.send((stats.view, fleet));
             }
         });
     }
 
-    pub(super) fn process_status(&self, options: &Options) -> ProcessStatus {
+    pub(super) fn process_status(&self, options: &EngineOptions) -> ProcessStatus {
         let (loaded_ms, reload_error) = self.sources.last_reload();
         ProcessStatus {
             host: self.readings.host.clone(),
@@ -132,21 +137,24 @@ impl Reporter<'_> {
         }
     }
 
-    pub(super) async fn overview(&self, answer: oneshot::Sender<OverviewView>) {
-        let (started_ms, targets) = (self.readings.started_ms, self.jobs.active_count() as u64);
+    pub(super) async fn overview(&self, reply: oneshot::Sender<OverviewView>) {
+        let started_ms = self.readings.started_ms;
+        let targets = self.jobs.active_count() as u64;
         let samples = self.readings.samples.clone();
         let not_done = self.sources.config().not_done.clone();
         let shared = self.shards.shared().clone();
-        let adopted = self.adopted.map(Adopted::figures).unwrap_or_default();
+        let adopted = self.adopted.map(AdoptedWals::stats).unwrap_or_default();
         let asked = self.shards.ask(Message::Metrics).await;
-        reply_with(asked, answer, move |answers| {
-            let (shards, queues) = adopted.and(answers);
-            let (mut view, books) = (overview(&shards), books_by_identity(&queues));
+        reply_with(asked, reply, move |responses| {
+            let (shards, queues) = adopted.merge_with_own(responses);
+            let mut view = overview(&shards);
+            let books = books_by_identity(&queues);
             for endpoint in &mut view.endpoints {
-                endpoint.left_samples = books.get(&*endpoint.name).map_or(0, |own| own.0.pending);
+                endpoint.left_samples = books.get(&*endpoint.name).map_or(0, |book| book.0.pending);
             }
             view.samples_lost += shared.orphans().samples_lost();
-            (view.started_ms, view.targets) = (started_ms, targets);
+            view.started_ms = started_ms;
+            view.targets = targets;
             view.now_ms = clock::now_ms();
             view.not_done = not_done;
             let mut rate = samples.lock().unwrap_or_else(PoisonError::into_inner);
@@ -155,61 +163,61 @@ impl Reporter<'_> {
         });
     }
 
-    pub(super) async fn answer_more(&self, query: MoreQuery) {
-        match query {
-            MoreQuery::Fitness(answer) => {
-                let node = (self.readings.host.to_string(), Vec::new());
-                let node = self.condition().complete(node, self.shards, self.jobs);
-                task::spawn(async move {
-                    if let Some(node) = node.await {
-                        drop(answer.send(node));
-                    }
-                });
+    /// Responds with the problems of a process without a cluster.
+    pub(super) fn fitness(&self, reply: oneshot::Sender<Option<NodeFitness>>) {
+        let node = (self.readings.host.to_string(), Vec::new());
+        let node = self
+            .health()
+            .with_shard_health(node, self.shards, self.jobs);
+        task::spawn(async move {
+            if let Some(node) = node.await {
+                drop(reply.send(Some(node)));
             }
-            MoreQuery::Lists(answer) => drop(answer.send(self.jobs.lists())),
-            MoreQuery::Targets {
-                job,
-                with_active: true,
-                answer,
-            } => self.targets(job, answer).await,
-            MoreQuery::Targets { job, answer, .. } => {
-                let (jobs, statuses) = (self.jobs.views(job.as_deref()), Vec::new());
-                task::blocking(move || {
-                    drop(answer.send(TargetsView {
-                        statuses,
-                        jobs: jobs(),
-                    }))
-                });
-            }
-        }
+        });
     }
 
-    /// Answers with the targets of `job`, or of all jobs.
-    pub(super) async fn targets(&self, job: Option<String>, answer: oneshot::Sender<TargetsView>) {
+    /// Like [`Self::targets`], without the active targets.
+    pub(super) fn jobs(&self, job: Option<&str>, reply: oneshot::Sender<TargetsView>) {
+        let jobs = self.jobs.views(job);
+        task::blocking(move || {
+            let view = TargetsView {
+                statuses: Vec::new(),
+                jobs: jobs(),
+            };
+            drop(reply.send(view));
+        });
+    }
+
+    /// Responds with the targets of `job`, or of all jobs.
+    pub(super) async fn targets(&self, job: Option<String>, reply: oneshot::Sender<TargetsView>) {
         let jobs = self.jobs.views(job.as_deref());
-        let asked = (self.shards.all_statuses(job.as_deref().map(JobId::new))).await;
-        let view = |answers| {
-            let (jobs, mut statuses) = (jobs(), flatten(answers));
+        let asked = self
+            .shards
+            .all_statuses(job.as_deref().map(JobId::new))
+            .await;
+        let view = |responses| {
+            let jobs = jobs();
+            let mut statuses = flatten(responses);
             statuses.sort_by(|a: &TargetStatus, b| {
                 (a.job(), &a.target.scrape_url).cmp(&(b.job(), &b.target.scrape_url))
             });
             TargetsView { statuses, jobs }
         };
         task::spawn(async move {
-            if let Some(answers) = asked.await {
-                task::blocking(move || drop(answer.send(view(answers))));
+            if let Some(responses) = asked.await {
+                task::blocking(move || drop(reply.send(view(responses))));
             }
         });
     }
 
-    /// Answers with this node's status of the named stored configurations, or of all.
+    /// Responds with this node's status of the named stored configurations, or of all.
     pub(super) async fn configs(
         &self,
         names: Option<Vec<String>>,
-        answer: oneshot::Sender<NodeConfigs>,
+        reply: oneshot::Sender<NodeConfigs>,
     ) {
         let Some(service) = self.sources.service() else {
-            return drop(answer.send(NodeConfigs::default()));
+            return drop(reply.send(NodeConfigs::default()));
         };
         let mut view = service.status(names.as_deref());
         let names = names.unwrap_or_else(|| view.configs.keys().cloned().collect());
@@ -220,8 +228,8 @@ impl Reporter<'_> {
             of_job.extend(config.jobs.iter().map(|job| (job.clone(), name.clone())));
         }
         let asked = self.shards.ask_statuses(keys).await;
-        reply_with(asked, answer, move |answers| {
-            for status in answers.iter().flatten() {
+        reply_with(asked, reply, move |responses| {
+            for status in responses.iter().flatten() {
                 let name = of_job.get(status.job());
                 if let Some(config) = name.and_then(|name| view.configs.get_mut(name)) {
                     add_target(config, status);
@@ -247,8 +255,8 @@ fn add_target(config: &mut NodeConfig, status: &TargetStatus) {
     }
 }
 
-fn overview(shards: &[ShardFigures]) -> OverviewView {
-    let sum = |value: fn(&ShardFigures) -> u64| shards.iter().map(value).sum::<u64>();
+fn overview(shards: &[ShardStats]) -> OverviewView {
+    let sum = |value: fn(&ShardStats) -> u64| shards.iter().map(value).sum::<u64>();
     OverviewView {
         version: env!("CARGO_PKG_VERSION").to_owned(),
         shards: shards.len() as u64,
@@ -256,21 +264,21 @@ fn overview(shards: &[ShardFigures]) -> OverviewView {
         scrapes: sum_by_name(shards, |shard| &shard.scrapes),
         slots_missed: sum(|shard| shard.slots_missed_overrun + shard.slots_missed_late),
         samples_lost: sum(|shard| {
-            shard.log.samples_dropped_bytes
-                + shard.log.samples_dropped_age
-                + shard.log.samples_dropped_not_durable
+            shard.wal.samples_dropped_bytes
+                + shard.wal.samples_dropped_age
+                + shard.wal.samples_dropped_not_durable
         }),
-        endpoints: by_identity(shards).values().map(endpoint_view).collect(),
+        endpoints: by_endpoint(shards).values().map(endpoint_view).collect(),
         ..OverviewView::default()
     }
 }
 
 fn endpoint_view(parts: &EndpointParts<'_>) -> EndpointView {
     let refused = parts.0.iter().flat_map(|part| &part.refused);
-    let refused = refused.map(|one| RefusedView {
-        series: one.labels.to_string(),
-        answer: one.answer.to_string(),
-        times: one.times,
+    let refused = refused.map(|series| RefusedView {
+        series: series.labels.to_string(),
+        answer: series.answer.to_string(),
+        times: series.times,
     });
     EndpointView {
         name: parts.0[0].identity.clone(),
@@ -282,27 +290,27 @@ fn endpoint_view(parts: &EndpointParts<'_>) -> EndpointView {
         sent: parts.sum(&|part| part.stats.samples_sent),
         failed: parts.sum(&|part| part.stats.samples_failed()),
         retried: parts.sum(&|part| part.stats.samples_retried),
-        last_answer: parts.latest(|part| &part.answer).map(answer_view),
-        last_error: parts.latest(|part| &part.error).map(answer_view),
+        last_answer: parts.latest(|part| &part.answer).map(response_view),
+        last_error: parts.latest(|part| &part.error).map(response_view),
         series_refused: parts.sum(&|part| part.stats.series_refused),
         refused: refused.collect(),
         ..EndpointView::default()
     }
 }
 
-fn answer_view(answer: &LastAnswer) -> AnswerView {
+fn response_view(response: &LastAnswer) -> AnswerView {
     AnswerView {
-        status: answer.status,
-        text: answer.text.to_string(),
-        since_ms: answer.since_ms,
-        at_ms: answer.at_ms,
+        status: response.status,
+        text: response.text.to_string(),
+        since_ms: response.since_ms,
+        at_ms: response.at_ms,
     }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use ringscrape_metrics::EndpointFigures;
+    use ringscrape_metrics::EndpointStats;
     use ringscrape_remote_write::internal::Left;
     use ringscrape_remote_write::{DropCause, QueueStats};
 
@@ -315,10 +323,10 @@ mod tests {
             };
             stats.samples_dropped[DropCause::TooLarge as usize] = 2;
             stats.samples_dropped[DropCause::TooOld as usize] = 4;
-            ShardFigures {
+            ShardStats {
                 samples,
                 scrapes: [("ok", 3), ("timeout", 1)].into(),
-                endpoints: vec![EndpointFigures {
+                endpoints: vec![EndpointStats {
                     identity: "one".to_owned(),
                     url: "http://a/".to_owned(),
                     stats,
@@ -334,9 +342,9 @@ mod tests {
                         since_ms: 7,
                         at_ms: samples as i64,
                     }),
-                    ..EndpointFigures::default()
+                    ..EndpointStats::default()
                 }],
-                ..ShardFigures::default()
+                ..ShardStats::default()
             }
         };
         let view = overview(&[shard(10, 70_000), shard(20, 5)]);
@@ -348,8 +356,11 @@ mod tests {
         assert_eq!((endpoint.lag_ms, endpoint.sent), (70_000, 30));
         assert_eq!(endpoint.left_bytes, 200);
         assert_eq!(endpoint.left_seconds, Some(10.0));
-        let answer = endpoint.last_answer.as_ref();
-        assert_eq!(answer.map(|one| (one.status, one.since_ms)), Some((400, 7)));
+        let response = endpoint.last_answer.as_ref();
+        assert_eq!(
+            response.map(|view| (view.status, view.since_ms)),
+            Some((400, 7))
+        );
         assert_eq!(endpoint.failed, 4, "what is too old was not refused");
     }
 }

@@ -16,18 +16,20 @@ pub(in crate::control) fn merged(changes: Vec<Change>) -> Vec<Change> {
     let mut added = HashSet::new();
     for change in changes {
         let mut removed = change.iter().flat_map(|(removed, _)| removed);
-        let is_apart = removed.any(|one| added.contains(&one.key));
-        if is_apart {
+        let needs_new_batch = removed.any(|removal| added.contains(&removal.key));
+        if needs_new_batch {
             added.clear();
         }
         added.extend(
-            (change.iter()).flat_map(|(_, added)| added.iter().map(|one| one.target.key.0)),
+            change
+                .iter()
+                .flat_map(|(_, added)| added.iter().map(|assignment| assignment.target.key.0)),
         );
-        match merged.last_mut().filter(|_| !is_apart) {
+        match merged.last_mut().filter(|_| !needs_new_batch) {
             Some(last) => {
-                for (all, one) in last.iter_mut().zip(change) {
-                    all.0.extend(one.0);
-                    all.1.extend(one.1);
+                for (batch, addition) in last.iter_mut().zip(change) {
+                    batch.0.extend(addition.0);
+                    batch.1.extend(addition.1);
                 }
             }
             None => merged.push(change),
@@ -49,12 +51,12 @@ mod tests {
     /// Applies changes as a shard does, keeping the last assignment of each key.
     fn apply_to(shard: &mut BTreeMap<u64, (i64, bool)>, changes: &[Change]) {
         for (removed, added) in changes.iter().flatten() {
-            for one in removed {
-                shard.remove(&one.key);
+            for removal in removed {
+                shard.remove(&removal.key);
             }
-            for one in added {
-                let what = (one.slots.from_ms, one.forced_error.is_some());
-                shard.insert(one.target.key.0, what);
+            for assignment in added {
+                let what = (assignment.slots.from_ms, assignment.forced_error.is_some());
+                shard.insert(assignment.target.key.0, what);
             }
         }
     }
@@ -63,8 +65,8 @@ mod tests {
     fn changes_of_many_jobs_become_one() {
         let mut jobs = Jobs::new(2);
         let names: Vec<String> = (0..100).map(|n| format!("job{n}")).collect();
-        let all: Vec<_> = names.iter().map(|name| configured(name, None)).collect();
-        jobs.apply(&all, 0, 0);
+        let batch: Vec<_> = names.iter().map(|name| configured(name, None)).collect();
+        jobs.apply(&batch, 0, 0);
         let updates = names.iter().flat_map(|name| jobs.update(found(name, 3), 1));
         let updates: Vec<Change> = updates.collect();
         assert_eq!(updates.len(), 100);
@@ -77,23 +79,26 @@ mod tests {
     }
 
     proptest! {
-        /// Two jobs share a target limit, so an update of one can change the other's assignments.
-        #[test]
-        fn merged_changes_have_the_same_effect(
-            steps in prop::collection::vec((0..JOBS.len(), 0..4_usize), 1..20)
-        ) {
-            let mut jobs = Jobs::new(2);
-            let of = [None, Some("x"), Some("x"), None];
-            let all: Vec<_> = JOBS.iter().zip(of).map(|(job, of)| configured(job, of)).collect();
-            jobs.apply(&all, 3, 0);
-            let mut changes = Vec::new();
-            for (now_ms, (job, targets)) in (1..).zip(steps) {
-                changes.extend(jobs.update(found(JOBS[job], targets), now_ms));
+            /// Two jobs share a target limit, so an update of one can change the other's
+            /// assignments.
+            #[test]
+            fn merged_changes_have_the_same_effect(
+                steps in prop::collection::vec((0..JOBS.len(), 0..4_usize), 1..20)
+            ) {
+                let mut jobs = Jobs::new(2);
+                let of = [None, Some("x"), Some("x"), None];
+                let batch: Vec<_> =
+                    JOBS.iter().zip(of).map(|(job, of)| configured(job, of)).collect();
+                jobs.apply(&batch, 3, 0);
+                let mut changes = Vec::new();
+                for (now_ms, (job, targets)) in (1..).zip(steps) {
+                    changes.extend(jobs.update(found(JOBS[job], targets), now_ms));
+                }
+                let mut one_by_one = BTreeMap::new();
+    let mut together = BTreeMap::new();
+                apply_to(&mut one_by_one, &changes);
+                apply_to(&mut together, &merged(changes));
+                prop_assert_eq!(one_by_one, together);
             }
-            let (mut one_by_one, mut together) = (BTreeMap::new(), BTreeMap::new());
-            apply_to(&mut one_by_one, &changes);
-            apply_to(&mut together, &merged(changes));
-            prop_assert_eq!(one_by_one, together);
         }
-    }
 }

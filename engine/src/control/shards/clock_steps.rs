@@ -1,20 +1,21 @@
-//! Logs and counts steps back of the wall clock.
+//! Logs and counts backward jumps (steps) of the wall clock.
 
 use super::Shards;
-use ringscrape_cluster::now::{Now, SetBack};
+use ringscrape_cluster::now::{ClockStep, Now};
 use ringscrape_runtime::clock;
 use ringscrape_shard::internal::Message;
 use tokio::sync::mpsc;
 use tracing::warn;
 
 pub(in crate::control) struct ClockSteps {
-    steps: mpsc::UnboundedReceiver<SetBack>,
+    steps: mpsc::UnboundedReceiver<ClockStep>,
     /// The number of steps so far.
     pub(in crate::control) count: u64,
 }
 
 impl ClockSteps {
-    /// Asks the first shard for the steps. It checks the clock at least once a second anyway.
+    /// Makes the first shard report the steps, since it checks the clock at least once a second
+    /// anyway.
     pub(in crate::control) fn new(shards: &Shards) -> Self {
         let (reports, steps) = mpsc::unbounded_channel();
         let now = Now {
@@ -22,14 +23,16 @@ impl ClockSteps {
             monotonic_ms: clock::monotonic_ms(),
         };
         if let Some(shard) = shards.threads.first() {
-            let (mailbox, message) = (shard.mailbox.clone(), Message::WatchClock(reports, now));
+            let mailbox = shard.mailbox.clone();
+            let message = Message::WatchClock(reports, now);
             // Ignore the error: a shard that has ended reports that itself.
             crate::task::spawn(async move { drop(mailbox.send(message).await) });
         }
         Self { steps, count: 0 }
     }
 
-    /// Waits for a step so large that scraping does not wait for the clock. Cancel safe.
+    /// Waits for a step so large that scraping continues at the new time instead of waiting for the
+    /// clock to catch up. Cancel safe.
     pub(in crate::control) async fn next_large(&mut self) {
         while let Some(step) = self.steps.recv().await {
             self.count += 1;
@@ -42,7 +45,7 @@ impl ClockSteps {
     }
 }
 
-fn log(step: SetBack) {
+fn log(step: ClockStep) {
     let step_s = step.step_ms.saturating_add(500) / 1_000;
     match step.is_large {
         true => warn!(

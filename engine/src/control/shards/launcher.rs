@@ -1,8 +1,8 @@
-//! Starts the shards of the node's own log, at first and whenever their number grows.
+//! Starts the shards of the node's own WAL, at startup and whenever their number grows.
 
 use super::Shards;
 use super::cores::usable_cores;
-use crate::options::{Options, RunError, files_for_shards};
+use crate::options::{EngineOptions, RunError, files_for_shards};
 use crate::storage::WatchedFolder;
 use ringscrape_metrics::nofile_limits;
 use ringscrape_shard::executor::Io;
@@ -14,24 +14,26 @@ use tokio::sync::mpsc;
 /// Open files that each shard needs besides its connections to targets.
 const FILES_PER_SHARD: u64 = 24;
 
-/// What shards get whatever their number is.
-pub(crate) struct Launcher {
-    /// The open files that senders may take.
-    pub(crate) for_pushes: u64,
+/// Starts shards. It holds the settings that do not depend on their number.
+pub(crate) struct ShardLauncher {
+    /// The number of file descriptors reserved for clients that push samples.
+    pub(crate) push_connections: u64,
     pub(crate) io: Io,
     pub(crate) shared: Shared,
     pub(crate) folder: Arc<WatchedFolder>,
 }
 
-impl Launcher {
-    /// Starts `shard_count` shards that send the `former` logs first, each with a `first` message.
+impl ShardLauncher {
+    /// Starts `shard_count` shards, which send the `former` WALs before their own. `first` gives
+    /// the first message for each shard.
     ///
     /// # Errors
     /// A thread cannot be started.
     pub(crate) fn start(
         &self,
-        options: &Options,
-        (shard_count, former): (usize, Arc<[OldShardLog]>),
+        options: &EngineOptions,
+        shard_count: usize,
+        former: Arc<[OldShardLog]>,
         first: impl Fn() -> Option<Message>,
     ) -> Result<Shards, RunError> {
         let (reports, reported) = mpsc::channel(MAILBOX_MESSAGES_MAX);
@@ -41,7 +43,10 @@ impl Launcher {
         let are_pinned = shard_count >= cores.len();
         // Pause scraping after a stall of half the failure detection time, the earliest at which
         // other nodes can declare this node dead.
-        let detection_ms = (options.cluster.as_ref()).map_or(0, |one| one.detection_time_ms);
+        let detection_ms = options
+            .cluster
+            .as_ref()
+            .map_or(0, |options| options.detection_time_ms);
         // Segments are kept open with up to a hundredth of the descriptors.
         let segments = nofile_limits().0 as usize / 100;
         self.folder.set_open_files_max(segments.clamp(4, 4_096));
@@ -56,12 +61,12 @@ impl Launcher {
                 sync: options.sync,
                 retention_bytes_max: options.retention_bytes_max.div_ceil(shard_count as u64),
                 retention_age_ms_max: options.retention_age_ms_max,
-                connections_max: connections_max(shard_count, self.for_pushes),
+                connections_max: connections_max(shard_count, self.push_connections),
                 standstill_ms: detection_ms / 2,
             };
             let first = first()
                 .into_iter()
-                .chain([Message::WatchLog(self.folder.clone())]);
+                .chain([Message::WatchWal(self.folder.clone())]);
             let thread = ShardHandle::start(options, self.shared.clone(), reports.clone(), first);
             thread.map_err(|reason| RunError::start(&format!("shard {shard}"), &reason))
         };
@@ -70,10 +75,10 @@ impl Launcher {
     }
 }
 
-/// How many connections may be open for each shard, after reserving descriptors for the log, the
+/// How many connections may be open for each shard, after reserving descriptors for the WAL, the
 /// API, remote write and lookups of host names.
-fn connections_max(shard_count: usize, for_pushes: u64) -> usize {
-    let reserved = FILES_PER_SHARD * shard_count as u64 + for_pushes;
+fn connections_max(shard_count: usize, push_connections: u64) -> usize {
+    let reserved = FILES_PER_SHARD * shard_count as u64 + push_connections;
     let usable = files_for_shards(nofile_limits().0).saturating_sub(reserved) as usize;
     (usable / shard_count).max(1)
 }

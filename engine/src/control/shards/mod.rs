@@ -13,7 +13,7 @@ use crate::options::{RunError, files_for_shards};
 pub(super) use batching::merged;
 pub(super) use clock_steps::ClockSteps;
 use futures_util::future::try_join_all;
-pub(crate) use launcher::Launcher;
+pub(crate) use launcher::ShardLauncher;
 use ringscrape_api::Inspector;
 use ringscrape_assignment::shard_of;
 use ringscrape_cluster::member::JobId;
@@ -21,28 +21,30 @@ use ringscrape_remote_write::internal::ShardPoster;
 use ringscrape_runtime::clock;
 use ringscrape_shard::executor::Io;
 use ringscrape_shard::internal::{
-    AccessLoader, FromShard, Link, MAILBOX_MESSAGES_MAX, Mailbox, Message, Retired, ShardHandle,
-    ShardIndex, Shared, TARGETS_PER_MESSAGE_MAX, aggregating, questions,
+    AccessLoader, FromShard, Link, MAILBOX_MESSAGES_MAX, Mailbox, Message, RetiredShard,
+    ShardHandle, ShardIndex, Shared, TARGETS_PER_MESSAGE_MAX, aggregating, requests,
 };
 use ringscrape_shard::status::TargetStatus;
 use ringscrape_wal::scrape::Scrape;
-pub(crate) use scaling::Scaling;
+pub(crate) use scaling::ShardScaling;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::{mpsc, oneshot};
 use tokio::time::{Instant, timeout};
 use tracing::{error, warn};
 
-/// How long shards may take to finish their logs after the flush deadline: an fsync may be slow.
+/// How long shards may take to finish writing their WALs after the flush deadline: an fsync may be
+/// slow.
 const STOP_TIMEOUT_MS: u64 = 30_000;
-/// How long retiring shards go on sending. Nothing is scraped meanwhile.
+/// How long shards that are being replaced go on sending. Nothing is scraped meanwhile.
 const RETIRE_FLUSH_MS: u64 = 200;
-const ANSWER_TIMEOUT: Duration = Duration::from_secs(5);
-/// A large change puts about this many messages into a mailbox at a time. A question to the shard,
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(5);
+/// A large change puts about this many messages into a mailbox at a time. A request to the shard,
 /// such as that of `/metrics`, waits behind them.
 pub(super) const QUEUED_MAX: usize = 16;
-/// How long a change waits for a shard that has more, before it uses the rest of the mailbox.
-const ROOM_WAIT_MAX: Duration = Duration::from_millis(100);
+/// How long a large change waits for a shard with more than `QUEUED_MAX` unread messages, before it
+/// uses the rest of the mailbox.
+const CAPACITY_WAIT_MAX: Duration = Duration::from_millis(100);
 
 /// The shard threads, and the services that they need from the control thread.
 pub(crate) struct Shards {
@@ -50,14 +52,14 @@ pub(crate) struct Shards {
     threads: Vec<ShardHandle>,
     reports: mpsc::Receiver<(ShardIndex, FromShard)>,
     ready: Vec<bool>,
-    running: usize,
+    running_count: usize,
     access: AccessLoader,
     inspector: Inspector,
     /// When a shard was last sent targets.
     assigned_at: Instant,
-    targets_warned_of: u64,
-    /// The shards of other logs that these may be waiting for.
-    awaited: Vec<Mailbox>,
+    targets_at_last_warning: u64,
+    /// The shards of adopted WALs, whose samples the samples of these shards may be waiting for.
+    awaited_shards: Vec<Mailbox>,
 }
 
 /// One shard's endpoints, and the tasks that it has to start for the new or changed ones.
@@ -67,7 +69,7 @@ pub(super) type ShardLinks = (Vec<Link>, Vec<ShardPoster>);
 pub(super) type ShardEvent = (ShardIndex, FromShard);
 
 /// A shard's report that concerns the cluster.
-pub(super) enum ForCluster {
+pub(super) enum ClusterReport {
     /// The shard has stalled, and waits for permission to resume scraping.
     Paused(ShardIndex),
     /// The last scrapes of targets that move to the named node.
@@ -83,62 +85,74 @@ impl Shards {
         Self {
             shared,
             ready: vec![false; threads.len()],
-            running: threads.len(),
+            running_count: threads.len(),
             threads,
             reports,
             access: AccessLoader::default(),
             inspector: Inspector::default(),
             assigned_at: Instant::now(),
-            targets_warned_of: 0,
-            awaited: Vec::new(),
+            targets_at_last_warning: 0,
+            awaited_shards: Vec::new(),
         }
     }
 
     /// Lets the API and other nodes ask these shards about their targets and series.
-    pub(crate) fn inspected(mut self, shows_bodies: bool) -> Self {
-        self.inspector = Inspector::new(questions::Shards::new(self.for_questions()), shows_bodies);
+    pub(crate) fn with_inspector(mut self, shows_bodies: bool) -> Self {
+        self.inspector = Inspector::new(
+            requests::ShardInspector::new(self.request_recipients()),
+            shows_bodies,
+        );
         self
     }
 
-    fn for_questions(&self) -> impl Iterator<Item = Box<dyn questions::Recipient>> {
+    fn request_recipients(&self) -> impl Iterator<Item = Box<dyn requests::Recipient>> {
         self.threads
             .iter()
-            .map(|one| Box::new(one.questions.clone()) as _)
+            .map(|handle| Box::new(handle.requests.clone()) as _)
     }
 
-    /// See `Message::CanRetire`. The answer holds until they are sent targets.
+    /// Whether all shards can be stopped and replaced now. The result stays valid until they are
+    /// next sent targets.
     pub(super) async fn can_retire(&self, is_urgent: bool) -> bool {
-        let question = |answer| Message::CanRetire(is_urgent, answer);
-        let answers = collect(self.ask(question).await).await;
-        // An unread report may be a handover.
-        answers.is_some_and(|all| !all.contains(&false)) && self.reports.is_empty()
+        let request = |reply| Message::CanRetire(is_urgent, reply);
+        let responses = collect(self.ask(request).await).await;
+        // An unread report from a shard may be a handover, which must be handled first.
+        responses.is_some_and(|all| !all.contains(&false)) && self.reports.is_empty()
     }
 
-    /// Stops the shards, and returns what the next ones need of them.
+    /// Stops the shards, and returns the state that their replacements inherit.
     ///
     /// # Errors
     /// A shard did not stop cleanly.
-    pub(super) async fn retire(&mut self) -> Result<Arc<[Retired]>, RunError> {
+    pub(super) async fn retire(&mut self) -> Result<Arc<[RetiredShard]>, RunError> {
         let asked = self.ask(Message::Retire).await;
         let deadline_ms = clock::now_ms().saturating_add_unsigned(RETIRE_FLUSH_MS);
         self.broadcast(|| Message::Stop { deadline_ms }).await;
-        // They answer once their files are closed, and take a while longer to free their memory.
-        let answers = timeout(Duration::from_millis(STOP_TIMEOUT_MS), try_join_all(asked)).await;
-        let (retired, running) = (answers.ok().and_then(Result::ok), self.running);
+        // The shards respond once their files are closed, and take a while longer to free their
+        // memory.
+        let responses = timeout(Duration::from_millis(STOP_TIMEOUT_MS), try_join_all(asked)).await;
+        let retired = responses.ok().and_then(Result::ok);
+        let running = self.running_count;
         retired.map(Arc::from).ok_or(RunError::Stop { running })
     }
 
     /// Puts `new` shards in the place of retired ones. The process stays ready.
     pub(super) fn replace_with(&mut self, new: Self) {
-        self.inspector.shards().replace(new.for_questions());
+        self.inspector.shards().replace(new.request_recipients());
         self.ready.resize(new.len(), true);
-        (self.threads, self.reports, self.running) = (new.threads, new.reports, new.running);
+        self.threads = new.threads;
+        self.reports = new.reports;
+        self.running_count = new.running_count;
     }
 
-    /// Lets `stop` also judge by these shards whether a receiver is down, since samples that wait
-    /// for them cause no requests.
-    pub(super) fn waiting_for(self, awaited: Vec<Mailbox>) -> Self {
-        Self { awaited, ..self }
+    /// Makes `stop` also ask the `awaited` shards whether a receiver is down. These shards cannot
+    /// tell by themselves, because they send no requests while their samples wait for the `awaited`
+    /// ones.
+    pub(super) fn with_awaited_shards(self, awaited: Vec<Mailbox>) -> Self {
+        Self {
+            awaited_shards: awaited,
+            ..self
+        }
     }
 
     pub(super) fn shared(&self) -> &Shared {
@@ -157,11 +171,14 @@ impl Shards {
     }
 
     pub(super) fn mailboxes(&self) -> Vec<Mailbox> {
-        self.threads.iter().map(|one| one.mailbox.clone()).collect()
+        self.threads
+            .iter()
+            .map(|handle| handle.mailbox.clone())
+            .collect()
     }
 
-    pub(super) fn for_aggregation(&self) -> Vec<Arc<dyn aggregating::Recipient>> {
-        let recipient = |one: &ShardHandle| Arc::new(one.mailbox.downgrade()) as _;
+    pub(super) fn aggregation_recipients(&self) -> Vec<Arc<dyn aggregating::ShardMailbox>> {
+        let recipient = |handle: &ShardHandle| Arc::new(handle.mailbox.downgrade()) as _;
         self.threads.iter().map(recipient).collect()
     }
 
@@ -185,7 +202,7 @@ impl Shards {
     pub(super) async fn handle(
         &mut self,
         (shard, report): ShardEvent,
-    ) -> Result<Option<ForCluster>, RunError> {
+    ) -> Result<Option<ClusterReport>, RunError> {
         match report {
             FromShard::Ready => self.ready[shard] = true,
             FromShard::Resolve(_) | FromShard::OldLogsSent { .. } => {}
@@ -194,12 +211,12 @@ impl Shards {
                 self.access.ask(key, mailbox, Message::Access);
             }
             FromShard::OldLogScrapes(scrapes) => self.route_old_scrapes(scrapes).await,
-            FromShard::Stalled => return Ok(Some(ForCluster::Paused(shard))),
+            FromShard::Stalled => return Ok(Some(ClusterReport::Paused(shard))),
             FromShard::HandOver { to, scrapes } => {
-                return Ok(Some(ForCluster::HandOver(to, scrapes)));
+                return Ok(Some(ClusterReport::HandOver(to, scrapes)));
             }
             FromShard::Stopped(result) => {
-                self.running -= 1;
+                self.running_count -= 1;
                 let reason = result
                     .err()
                     .unwrap_or_else(|| "it stopped unexpectedly".to_owned());
@@ -221,13 +238,14 @@ impl Shards {
         }
     }
 
-    /// Like [`Shards::ask`], but does not wait for room, so later messages may arrive first.
-    pub(super) fn ask_aside<T: Send + 'static>(
+    /// Like [`Shards::ask`], but does not wait for space in the mailboxes, so later messages may
+    /// arrive first.
+    pub(super) fn ask_unordered<T: Send + 'static>(
         &self,
-        question: fn(oneshot::Sender<T>) -> Message,
+        request: fn(oneshot::Sender<T>) -> Message,
     ) -> Vec<oneshot::Receiver<T>> {
         let threads = self.threads.iter();
-        threads.map(|one| one.questions.ask(question)).collect()
+        threads.map(|handle| handle.requests.ask(request)).collect()
     }
 
     /// The messages that give each shard the targets that it has to remove and add. The shards
@@ -261,18 +279,19 @@ impl Shards {
     }
 
     /// Gives each shard its endpoints, if they have changed.
-    pub(super) async fn link(&self, links: Option<Vec<ShardLinks>>) {
+    pub(super) async fn send_endpoints(&self, links: Option<Vec<ShardLinks>>) {
         for (shard, (links, posters)) in links.into_iter().flatten().enumerate() {
             self.send(shard, Message::Endpoints(links, posters)).await;
         }
     }
 
-    /// Warns of too many targets the first time, and after each growth by a tenth.
+    /// Warns if there are more targets than the limit on open files allows: the first time, and
+    /// again whenever their number has grown by a tenth.
     pub(super) fn warn_if_out_of_files(&mut self, targets: u64) {
         let (limit, _) = ringscrape_metrics::nofile_limits();
-        let has_grown = targets > self.targets_warned_of + self.targets_warned_of / 10;
+        let has_grown = targets > self.targets_at_last_warning + self.targets_at_last_warning / 10;
         if targets > files_for_shards(limit) && has_grown {
-            self.targets_warned_of = targets;
+            self.targets_at_last_warning = targets;
             warn!(
                 targets,
                 limit,
@@ -285,23 +304,23 @@ impl Shards {
 
     /// Completes when no shard has more than [`QUEUED_MAX`] messages to read, or one has held up
     /// the others for too long. Cancel safe.
-    pub(super) fn have_room(&self) -> impl Future<Output = ()> + use<> {
+    pub(super) fn wait_for_capacity(&self) -> impl Future<Output = ()> + use<> {
         let busy = self.threads.iter().filter(|shard| is_busy(&shard.mailbox));
         let busy = busy.map(|shard| shard.mailbox.clone()).collect();
-        until_read(busy, self.assigned_at + ROOM_WAIT_MAX)
+        wait_until_drained(busy, self.assigned_at + CAPACITY_WAIT_MAX)
     }
 
-    /// If the shard's mailbox is nearly full, a future that completes when it no longer is. Sending
-    /// more would fill it, and then nothing could be answered until the shard goes on.
-    pub(super) fn if_nearly_full(
+    /// If the shard's mailbox is nearly full, returns a future that completes when it no longer is.
+    /// Filling the mailbox would block the control loop, which could then respond to no request.
+    pub(super) fn wait_if_nearly_full(
         &self,
         shard: ShardIndex,
     ) -> Option<impl Future<Output = ()> + use<>> {
         until_not_full(&self.threads[shard].mailbox)
     }
 
-    /// Asks for the statuses of all targets or those of `job`, with the ones that are still in the
-    /// shards' mailboxes.
+    /// Asks for the statuses of all targets or those of `job`, including targets whose assignments
+    /// are still in the shards' mailboxes.
     pub(super) async fn all_statuses(
         &self,
         job: Option<JobId>,
@@ -310,17 +329,17 @@ impl Shards {
         let inspector = self.inspector();
         async move {
             collect(mailboxes_read).await?;
-            let statuses = timeout(ANSWER_TIMEOUT, inspector.shards().statuses(job)).await;
+            let statuses = timeout(RESPONSE_TIMEOUT, inspector.shards().statuses(job)).await;
             statuses.ok()?.ok()
         }
     }
 
-    /// Sends a question to all shards; [`collect`] waits for the answers.
+    /// Sends a request to all shards; [`collect`] waits for the responses.
     pub(super) async fn ask<T>(
         &self,
-        question: impl Fn(oneshot::Sender<T>) -> Message,
+        request: impl Fn(oneshot::Sender<T>) -> Message,
     ) -> Vec<oneshot::Receiver<T>> {
-        ask_each(&self.mailboxes(), question).await
+        ask_each(&self.mailboxes(), request).await
     }
 
     /// Tells the shards that other targets continue the series of the removed ones with `keys`.
@@ -337,10 +356,10 @@ impl Shards {
     ) -> Vec<oneshot::Receiver<Vec<TargetStatus>>> {
         let mut asked = Vec::new();
         for (shard, keys) in self.by_shard(keys, |key| *key) {
-            let (answer, answered) = oneshot::channel();
-            self.send(shard, Message::statuses_in_slices(keys, answer))
+            let (reply, response) = oneshot::channel();
+            self.send(shard, Message::statuses_in_slices(keys, reply))
                 .await;
-            asked.push(answered);
+            asked.push(response);
         }
         asked
     }
@@ -359,10 +378,10 @@ impl Shards {
         groups.filter(|(_, group)| !group.is_empty())
     }
 
-    /// Passes the last scrapes found in an old log to the shards that now have their targets.
+    /// Passes the last scrapes found in a former WAL to the shards that now have their targets.
     async fn route_old_scrapes(&self, scrapes: Vec<Arc<Scrape>>) {
         for (shard, scrapes) in self.by_shard(scrapes, |scrape| scrape.target.key) {
-            self.send(shard, Message::OldLogScrapes(scrapes)).await;
+            self.send(shard, Message::OldWalScrapes(scrapes)).await;
         }
     }
 
@@ -374,13 +393,13 @@ impl Shards {
         if stops_early {
             crate::task::spawn(outage::cut_flush_short(
                 self.mailboxes(),
-                self.awaited.clone(),
+                self.awaited_shards.clone(),
             ));
         }
         let limit = Duration::from_millis(flush_ms.saturating_add(STOP_TIMEOUT_MS));
         let Ok(result) = timeout(limit, self.wait_stopped()).await else {
             return Err(RunError::Stop {
-                running: self.running,
+                running: self.running_count,
             });
         };
         for shard in self.threads {
@@ -391,11 +410,11 @@ impl Shards {
 
     async fn wait_stopped(&mut self) -> Result<(), RunError> {
         let mut result = Ok(());
-        while self.running > 0
+        while self.running_count > 0
             && let Some((shard, report)) = self.reports.recv().await
         {
             if let FromShard::Stopped(stopped) = report {
-                self.running -= 1;
+                self.running_count -= 1;
                 if let Err(reason) = stopped {
                     error!(shard, reason, "a shard did not stop cleanly");
                     result = Err(RunError::Shard { shard, reason });
@@ -421,51 +440,52 @@ fn until_not_full(mailbox: &Mailbox) -> Option<impl Future<Output = ()> + use<>>
     })
 }
 
-/// Waits until no mailbox is busy. It reserves no places, because questions would wait behind that.
-async fn until_read(mailboxes: Vec<Mailbox>, deadline: Instant) {
-    // Let the tasks that complete answers run.
+/// Waits until no mailbox is busy, or until `deadline`. It polls instead of reserving capacity,
+/// because requests to the shards would queue behind a reservation.
+async fn wait_until_drained(mailboxes: Vec<Mailbox>, deadline: Instant) {
+    // Let the tasks that complete responses run.
     tokio::task::yield_now().await;
     while mailboxes.iter().any(is_busy) && Instant::now() < deadline {
         tokio::time::sleep(Duration::from_millis(1)).await;
     }
 }
 
-/// Waits for the answers of all shards. Returns `None` if any is missing, because a partial sum
+/// Waits for the responses of all shards. Returns `None` if any is missing, because a partial sum
 /// would look like a counter reset.
 pub(super) async fn collect<T>(asked: Vec<oneshot::Receiver<T>>) -> Option<Vec<T>> {
-    let mut answers = Vec::with_capacity(asked.len());
-    for answered in asked {
-        answers.push(timeout(ANSWER_TIMEOUT, answered).await.ok()?.ok()?);
+    let mut responses = Vec::with_capacity(asked.len());
+    for response in asked {
+        responses.push(timeout(RESPONSE_TIMEOUT, response).await.ok()?.ok()?);
     }
-    Some(answers)
+    Some(responses)
 }
 
-/// Sends a question to all shards, like [`Shards::ask`], for tasks that have only the shards'
+/// Sends a request to all shards, like [`Shards::ask`], for tasks that have only the shards'
 /// mailboxes.
 pub(super) async fn ask_each<T>(
     mailboxes: &[Mailbox],
-    question: impl Fn(oneshot::Sender<T>) -> Message,
+    request: impl Fn(oneshot::Sender<T>) -> Message,
 ) -> Vec<oneshot::Receiver<T>> {
     let mut asked = Vec::with_capacity(mailboxes.len());
     for mailbox in mailboxes {
-        let (answer, answered) = oneshot::channel();
+        let (reply, response) = oneshot::channel();
         // Ignore the error: a shard that has ended reports that itself.
-        let _ = mailbox.send(question(answer)).await;
-        asked.push(answered);
+        let _ = mailbox.send(request(reply)).await;
+        asked.push(response);
     }
     asked
 }
 
-/// Collects the shards' answers in a task, merges them with `combine` on a blocking thread and
-/// sends the result to `reply`. If a shard does not answer, `reply` is dropped.
+/// Collects the shards' responses in a task, merges them with `combine` on a blocking thread and
+/// sends the result to `reply`. If a shard does not respond, `reply` is dropped.
 pub(super) fn reply_with<T: Send + 'static, R: Send + 'static>(
     asked: Vec<oneshot::Receiver<T>>,
     reply: oneshot::Sender<R>,
     combine: impl FnOnce(Vec<T>) -> R + Send + 'static,
 ) {
     crate::task::spawn(async move {
-        if let Some(answers) = collect(asked).await {
-            crate::task::blocking(move || drop(reply.send(combine(answers))));
+        if let Some(responses) = collect(asked).await {
+            crate::task::blocking(move || drop(reply.send(combine(responses))));
         }
     });
 }
@@ -479,14 +499,14 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn waiting_for_a_busy_shard_leaves_room_for_questions_and_has_an_end() {
+    async fn waiting_for_a_busy_shard_leaves_room_for_requests_and_has_an_end() {
         let (mailbox, mut messages) = mpsc::channel(MAILBOX_MESSAGES_MAX);
         for _ in 0..=QUEUED_MAX {
             mailbox.try_send(Message::Resume).unwrap();
         }
-        until_read(vec![mailbox.clone()], Instant::now()).await;
+        wait_until_drained(vec![mailbox.clone()], Instant::now()).await;
         let far = Instant::now() + Duration::from_secs(86_400);
-        let mut waiting = std::pin::pin!(until_read(vec![mailbox.clone()], far));
+        let mut waiting = std::pin::pin!(wait_until_drained(vec![mailbox.clone()], far));
         for _ in 0..3 {
             let waited = timeout(Duration::from_millis(1), &mut waiting).await;
             assert!(waited.is_err());

@@ -1,9 +1,13 @@
 //! Chooses the number of shards: few at first, and more when they are busy.
 //!
-//! A run never gives shards up. The next one begins with as many as it has needed.
+//! The number never shrinks while the process runs. The next run begins with as many shards as this
+//! run has needed.
+//!
+//! While samples wait for another node, growing takes twice the load, because all new samples would
+//! wait with them.
 
 use super::cores::cores_in_quota;
-use crate::options::{Options, files_for_shards};
+use crate::options::{EngineOptions, files_for_shards};
 use crate::storage::{Storage, read_json, replace_file};
 use ringscrape_metrics::nofile_limits;
 use ringscrape_shard::internal::{Cgroups, Shared};
@@ -11,56 +15,59 @@ use std::path::PathBuf;
 use std::sync::atomic::Ordering::Relaxed;
 use tokio::time::{Duration, Instant};
 
-/// With two, one large scrape does not delay all others.
+/// With at least two shards, one large scrape does not delay all other scrapes.
 const SHARDS_MIN: usize = 2;
-/// A shard is busy from this part of a core on. The rest is for first scrapes and for backlogs.
+/// A shard counts as busy if it uses this fraction of a core. The rest is headroom for first
+/// scrapes and for backlogs.
 const BUSY_CORES: f64 = 0.4;
-/// It is also busy with this many targets, which is known before they are scraped.
+/// A shard also counts as busy with this many targets. Unlike CPU usage, that is known before they
+/// are scraped.
 const BUSY_TARGETS: f64 = 25_000.0;
-/// Each shard needs this much of the limits on memory and open files, so that most of them is left
-/// for its targets.
-const MEMORY_BYTES: u64 = 32 << 20;
-const OPEN_FILES: u64 = 128;
-/// New logs are not begun with less room on the disk.
+/// The limits on memory and on open files must allow this much for each shard, so that the shard's
+/// own overhead leaves most of it for targets.
+const MEMORY_PER_SHARD_BYTES: u64 = 32 << 20;
+const OPEN_FILES_PER_SHARD: u64 = 128;
+/// No new shards, and so no new WALs, are started with less free disk space than this.
 const DISK_BYTES_MIN: u64 = 16 << 20;
 /// The time over which the load is measured.
-const WINDOW: Duration = Duration::from_secs(3);
-/// A run that lasts this long has shown what it needs.
-const PROVEN: Duration = Duration::from_hours(1);
+const LOAD_WINDOW: Duration = Duration::from_secs(3);
+/// After running this long, the process saves the number of shards that it has needed even if that
+/// is lower than the saved number.
+const SCALE_DOWN_AFTER: Duration = Duration::from_hours(1);
 const NEEDED_FILE: &str = "shards-needed.json";
 
 /// The load of the shards over this run.
-pub(crate) struct Scaling {
+pub(crate) struct ShardScaling {
     shared: Shared,
     storage_path: PathBuf,
     /// `--shards`.
-    fixed: Option<usize>,
+    fixed_count: Option<usize>,
     /// `--shards.max`. Without it, the cores are the limit.
-    given_max: Option<usize>,
+    configured_max: Option<usize>,
     cgroups: Cgroups,
     /// The most shards that were allowed when the limits were last read.
     pub(crate) max: usize,
     /// The start of the present window, and `Shared::cpu_us` at that time.
     window: (Instant, u64),
-    proven_at: Instant,
+    may_scale_down_at: Instant,
     /// The most shards that this run has needed, and the number in the file.
-    needed: usize,
-    saved: usize,
+    needed_count: usize,
+    saved_count: usize,
 }
 
-impl Scaling {
-    /// Blocks on the disk.
-    pub(crate) fn new(options: &Options, given_max: Option<usize>, shared: Shared) -> Self {
+impl ShardScaling {
+    /// Reads the saved number of shards. Blocks on the disk.
+    pub(crate) fn new(options: &EngineOptions, given_max: Option<usize>, shared: Shared) -> Self {
         let mut scaling = Self {
             storage_path: options.storage_path.clone(),
-            fixed: options.shards,
-            given_max,
+            fixed_count: options.shards,
+            configured_max: given_max,
             cgroups: Cgroups::mounted(),
             max: 1,
             window: (Instant::now(), shared.cpu_us.load(Relaxed)),
-            proven_at: Instant::now() + PROVEN,
-            needed: 1,
-            saved: read_json(&options.storage_path.join(NEEDED_FILE)),
+            may_scale_down_at: Instant::now() + SCALE_DOWN_AFTER,
+            needed_count: 1,
+            saved_count: read_json(&options.storage_path.join(NEEDED_FILE)),
             shared,
         };
         scaling.read_limits();
@@ -69,45 +76,48 @@ impl Scaling {
 
     fn read_limits(&mut self) {
         let by_cores = self
-            .given_max
+            .configured_max
             .unwrap_or_else(|| cores_in_quota(&self.cgroups));
-        let by_memory = self.shared.budget.limit().bytes / MEMORY_BYTES;
-        let affordable = by_memory.min(files_for_shards(nofile_limits().0) / OPEN_FILES);
+        let by_memory = self.shared.budget.limit().bytes / MEMORY_PER_SHARD_BYTES;
+        let affordable = by_memory.min(files_for_shards(nofile_limits().0) / OPEN_FILES_PER_SHARD);
         self.max = self
-            .fixed
+            .fixed_count
             .unwrap_or(by_cores.min(affordable as usize))
             .max(1);
     }
 
     fn min(&self) -> usize {
-        self.fixed.unwrap_or(SHARDS_MIN).clamp(1, self.max)
+        self.fixed_count.unwrap_or(SHARDS_MIN).clamp(1, self.max)
     }
 
-    /// The number to begin with. While the log `is_holding` samples back, new logs would wait too.
-    pub(crate) fn first_count(&self, is_holding: bool) -> usize {
+    /// The number of shards to start with. It stays as before if the WAL `is_holding` samples back,
+    /// because new WALs would have to wait for those samples too.
+    pub(crate) fn initial_count(&self, is_holding: bool) -> usize {
         let before = Storage::shard_count(&self.storage_path).ok();
-        let kept = before.filter(|_| is_holding || !self.has_room());
-        kept.unwrap_or(self.saved).clamp(self.min(), self.max)
+        let kept = before.filter(|_| is_holding || !self.has_capacity());
+        kept.unwrap_or(self.saved_count).clamp(self.min(), self.max)
     }
 
-    /// Whether the memory and the disk have room for new shards.
-    pub(crate) fn has_room(&self) -> bool {
+    /// Whether there is enough free memory and disk space for new shards.
+    pub(crate) fn has_capacity(&self) -> bool {
         let disk = rustix::fs::statvfs(&self.storage_path);
-        self.shared.budget.target_room_bytes() > 0
-            && disk.is_ok_and(|it| it.f_bavail.saturating_mul(it.f_frsize) >= DISK_BYTES_MIN)
+        self.shared.budget.target_free_bytes() > 0
+            && disk.is_ok_and(|vfs| vfs.f_bavail.saturating_mul(vfs.f_frsize) >= DISK_BYTES_MIN)
     }
 
     /// Completes when it is time to `measure`. Cancel safe.
     pub(crate) async fn due(&self) {
-        match self.fixed {
-            None => tokio::time::sleep_until(self.window.0 + WINDOW).await,
+        match self.fixed_count {
+            None => tokio::time::sleep_until(self.window.0 + LOAD_WINDOW).await,
             Some(_) => std::future::pending().await,
         }
     }
 
-    /// Ends a window of `count` shards. If more are needed, returns how many and whether urgently.
+    /// Ends the current window of measurement, in which `count` shards ran. If more are needed,
+    /// returns the new number and whether the change is urgent.
     pub(crate) fn measure(&mut self, count: usize, targets: usize) -> Option<(usize, bool)> {
-        let (now, cpu_us) = (Instant::now(), self.shared.cpu_us.load(Relaxed));
+        let now = Instant::now();
+        let cpu_us = self.shared.cpu_us.load(Relaxed);
         let (then, before_us) = std::mem::replace(&mut self.window, (now, cpu_us));
         let cores = (cpu_us - before_us) as f64 / (now - then).as_micros() as f64;
         let wanted = shards_for(cores, targets);
@@ -115,10 +125,14 @@ impl Scaling {
             self.read_limits();
         }
         let allowed = wanted.clamp(self.min(), self.max);
-        self.needed = self.needed.max(allowed);
-        let is_known = self.needed > self.saved.max(self.min()) || now >= self.proven_at;
-        if is_known && std::mem::replace(&mut self.saved, self.needed) != self.needed {
-            let (path, text) = (self.storage_path.join(NEEDED_FILE), self.needed.to_string());
+        self.needed_count = self.needed_count.max(allowed);
+        let is_known =
+            self.needed_count > self.saved_count.max(self.min()) || now >= self.may_scale_down_at;
+        if is_known
+            && std::mem::replace(&mut self.saved_count, self.needed_count) != self.needed_count
+        {
+            let path = self.storage_path.join(NEEDED_FILE);
+            let text = self.needed_count.to_string();
             // Without the file, the next run only has to find the number again.
             crate::task::spawn(async { drop(replace_file(path, text.into()).await) });
         }
@@ -150,30 +164,31 @@ mod tests {
 
     #[tokio::test]
     async fn saturated_shards_grow_to_all_cores_and_a_long_calm_run_saves_fewer() {
-        let (dir, shared) = (tempfile::tempdir().unwrap(), Shared::default());
-        shared.budget.set_limit(48 * MEMORY_BYTES);
+        let dir = tempfile::tempdir().unwrap();
+        let shared = Shared::default();
+        shared.budget.set_limit(48 * MEMORY_PER_SHARD_BYTES);
         ringscrape_metrics::raise_nofile_limit();
-        let mut scaling = Scaling {
+        let mut scaling = ShardScaling {
             shared: shared.clone(),
             storage_path: dir.path().to_owned(),
-            fixed: None,
-            given_max: Some(48),
+            fixed_count: None,
+            configured_max: Some(48),
             cgroups: Cgroups::mounted(),
             max: 48,
             window: (Instant::now(), 0),
-            proven_at: Instant::now() + PROVEN,
-            needed: 2,
-            saved: 16,
+            may_scale_down_at: Instant::now() + SCALE_DOWN_AFTER,
+            needed_count: 2,
+            saved_count: 16,
         };
-        let measure = |scaling: &mut Scaling, count: usize, busy_s: u64| {
+        let measure = |scaling: &mut ShardScaling, count: usize, busy_s: u64| {
             scaling.window.0 -= Duration::from_secs(100);
             shared
                 .cpu_us
                 .fetch_add(count as u64 * busy_s * 1_000_000, Relaxed);
-            (scaling.measure(count, 40), scaling.first_count(false))
+            (scaling.measure(count, 40), scaling.initial_count(false))
         };
         assert_eq!(measure(&mut scaling, 16, 1), (None, 16));
-        scaling.proven_at = Instant::now();
+        scaling.may_scale_down_at = Instant::now();
         assert_eq!(measure(&mut scaling, 16, 1), (None, 2));
         assert_eq!(measure(&mut scaling, 2, 60), (Some((4, false)), 4));
         assert_eq!(measure(&mut scaling, 4, 100), (Some((16, true)), 16));

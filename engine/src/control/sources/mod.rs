@@ -2,14 +2,14 @@
 
 mod service;
 
-use crate::options::Options;
+use crate::options::EngineOptions;
 use crate::server::Sites;
 use crate::storage::destinations;
 use ringscrape_config::{Config, Destination, ScrapeConfig};
 use ringscrape_runtime::clock;
 use ringscrape_service::apply::Catalog;
 pub(crate) use service::Service;
-use service::{ReloadedService, StoreUpdate, Texts};
+use service::{ReloadedService, StoreUpdate, StoredSnapshot};
 use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
@@ -23,25 +23,25 @@ type Answer = oneshot::Sender<Result<(), String>>;
 
 /// A request to reload.
 struct ReloadRequest {
-    texts: Option<Texts>,
+    texts: Option<StoredSnapshot>,
     /// Receives the result; `None` for a signal, where the result is only logged.
-    answer: Option<Answer>,
+    reply: Option<Answer>,
 }
 
 /// The result of reading the files.
-pub(super) struct Loaded {
+pub(super) struct LoadedConfig {
     config: Result<(Config, Option<ReloadedService>), String>,
-    reply: Reply,
+    reply: ReloadReply,
 }
 
 /// The requests that wait until a reload is applied.
-pub(super) struct Reply {
+pub(super) struct ReloadReply {
     /// The result of reloading the web configuration.
-    web: Result<(), String>,
-    answers: Vec<Answer>,
+    web_result: Result<(), String>,
+    responders: Vec<Answer>,
 }
 
-impl Loaded {
+impl LoadedConfig {
     /// The jobs of the reloaded file; empty if it is invalid.
     pub(super) fn jobs(&self) -> &[Arc<ScrapeConfig>] {
         match &self.config {
@@ -52,17 +52,18 @@ impl Loaded {
 }
 
 /// The configurations in force, and the tasks that read new ones.
-pub(super) struct Sources {
+pub(super) struct ConfigSources {
     config: Config,
     /// The channel for reload requests. It is unbounded because the reading task may be waiting for
-    /// the control loop, which would deadlock if it waited for room here.
+    /// the control loop, which would deadlock if it waited for capacity here.
     requests: mpsc::UnboundedSender<ReloadRequest>,
-    loaded: mpsc::Receiver<Loaded>,
+    loaded: mpsc::Receiver<LoadedConfig>,
     /// The stored configurations; `None` if all jobs are in the file.
     service: Option<Service>,
-    /// The file's present and ended endpoints: after the last reload, and the last that succeeded.
-    known: Vec<Destination>,
-    to_save: watch::Sender<Vec<Destination>>,
+    /// The file's current and removed endpoints, as of the last attempt to reload.
+    /// `destinations_to_save` has them as of the last successful reload.
+    destinations: Vec<Destination>,
+    destinations_to_save: watch::Sender<Vec<Destination>>,
     loaded_ms: i64,
     reload_error: Option<String>,
 }
@@ -70,32 +71,32 @@ pub(super) struct Sources {
 /// Configurations that have been read, but not applied.
 pub(super) enum SourceEvent {
     Stored(StoreUpdate),
-    Loaded(Box<Loaded>),
+    LoadedConfig(Box<LoadedConfig>),
 }
 
 /// The settings that a reload has replaced.
-pub(super) struct Former(Config, Option<ReloadedService>);
+pub(super) struct PreviousConfig(Config, Option<ReloadedService>);
 
-impl Sources {
+impl ConfigSources {
     pub(super) fn new(
         config: Config,
         known: Vec<Destination>,
         service: Option<Service>,
-        options: Arc<Options>,
+        options: Arc<EngineOptions>,
         sites: Arc<Sites>,
     ) -> Self {
         let (requests, asked) = mpsc::unbounded_channel();
         let (results, loaded) = mpsc::channel(1);
         let (to_save, changes) = watch::channel(known.clone());
         crate::task::spawn(save_endpoints(options.clone(), changes));
-        crate::task::spawn(read_all(options, sites, asked, results));
+        crate::task::spawn(serve_reloads(options, sites, asked, results));
         Self {
             config,
             requests,
             loaded,
             service,
-            known,
-            to_save,
+            destinations: known,
+            destinations_to_save: to_save,
             loaded_ms: clock::now_ms(),
             reload_error: None,
         }
@@ -103,8 +104,8 @@ impl Sources {
 
     /// Takes the configurations that the store knows at startup.
     pub(super) async fn start(&mut self) {
-        if let Some(known) = Service::first(&mut self.service).await {
-            self.take_stored(&known);
+        if let Some(known) = Service::initial_update(&mut self.service).await {
+            self.apply_store_update(&known);
         }
     }
 
@@ -112,45 +113,61 @@ impl Sources {
     pub(super) async fn next(&mut self) -> SourceEvent {
         tokio::select! {
             stored = Service::next(&mut self.service) => SourceEvent::Stored(stored),
-            Some(loaded) = self.loaded.recv() => SourceEvent::Loaded(Box::new(loaded)),
+            Some(loaded) = self.loaded.recv() => SourceEvent::LoadedConfig(Box::new(loaded)),
         }
     }
 
     /// Applies the store's content. Returns the names of the changed configurations.
-    pub(super) fn take_stored(&mut self, stored: &StoreUpdate) -> Vec<Arc<str>> {
-        (self.service.as_mut()).map_or_else(Vec::new, |service| service.take(stored))
+    pub(super) fn apply_store_update(&mut self, stored: &StoreUpdate) -> Vec<Arc<str>> {
+        self.service
+            .as_mut()
+            .map_or_else(Vec::new, |service| service.apply_update(stored))
     }
 
-    pub(super) fn request_reload(&self, answer: Option<Answer>) {
-        let texts = self.service().map(Service::texts);
+    pub(super) fn request_reload(&self, reply: Option<Answer>) {
+        let texts = self.service().map(Service::snapshot);
         // Ignore the error: the reading task is gone only while the process stops, and the
         // requester then sees its reply channel close.
-        let _ = self.requests.send(ReloadRequest { texts, answer });
+        let _ = self.requests.send(ReloadRequest { texts, reply });
     }
 
     /// Puts the reloaded file in force, unless it is invalid or needs a restart.
-    pub(super) fn begin_reload(&mut self, loaded: Loaded) -> (Result<Former, String>, Reply) {
+    pub(super) fn begin_reload(
+        &mut self,
+        loaded: LoadedConfig,
+    ) -> (Result<PreviousConfig, String>, ReloadReply) {
         let former = loaded.config.and_then(|(mut config, fresh)| {
-            self.known = Destination::remember(&self.to_save.borrow(), &mut config.remote_write);
+            let saved = self.destinations_to_save.borrow().clone();
+            self.destinations = config
+                .edit_endpoints(|endpoints| Destination::assign_and_remember(&saved, endpoints));
             let service = ReloadedService::apply(fresh, self.service.as_mut())?;
-            Ok(Former(std::mem::replace(&mut self.config, config), service))
+            Ok(PreviousConfig(
+                std::mem::replace(&mut self.config, config),
+                service,
+            ))
         });
         (former, loaded.reply)
     }
 
-    pub(super) fn undo_reload(&mut self, Former(config, service): Former) {
+    pub(super) fn undo_reload(&mut self, PreviousConfig(config, service): PreviousConfig) {
         self.config = config;
         // Restoring the previous settings cannot fail, since they were just in use.
         let _ = ReloadedService::apply(service, self.service.as_mut());
     }
 
     /// Records the result of a reload, and tells those who asked for it.
-    pub(super) fn end_reload(&mut self, reply: Reply, file: &Path, applied: Result<(), String>) {
+    pub(super) fn end_reload(
+        &mut self,
+        reply: ReloadReply,
+        file: &Path,
+        applied: Result<(), String>,
+    ) {
         self.reload_error = applied.clone().err();
         if applied.is_ok() {
             self.loaded_ms = clock::now_ms();
-            if *self.to_save.borrow() != self.known {
-                self.to_save.send_replace(self.known.clone());
+            if *self.destinations_to_save.borrow() != self.destinations {
+                self.destinations_to_save
+                    .send_replace(self.destinations.clone());
             }
         }
         match &applied {
@@ -160,12 +177,12 @@ impl Sources {
                 "cannot use the configuration; the old one stays in force"
             ),
         }
-        let result = match (applied, reply.web) {
+        let result = match (applied, reply.web_result) {
             (Err(config), Err(web)) => Err(format!("{config}; {web}")),
             (config, web) => config.and(web),
         };
-        for answer in reply.answers {
-            let _ = answer.send(result.clone());
+        for reply in reply.responders {
+            let _ = reply.send(result.clone());
         }
     }
 
@@ -186,47 +203,52 @@ impl Sources {
         self.service().map(|service| &service.catalog)
     }
 
-    /// Whether the store, if there is one, has answered since startup.
-    pub(super) fn knows_stored(&self) -> bool {
-        self.service().is_none_or(Service::has_answered)
+    /// Whether the store, if there is one, has responded since startup.
+    pub(super) fn has_store_responded(&self) -> bool {
+        self.service().is_none_or(Service::has_responded)
     }
 
     /// The most targets that a stored configuration may have; 0 means no limit.
     pub(super) fn targets_max(&self) -> u64 {
-        (self.service()).map_or(0, |service| service.settings.limits.targets_max)
+        self.service()
+            .map_or(0, |service| service.settings.limits.targets_max)
     }
 }
 
-async fn save_endpoints(options: Arc<Options>, mut changes: watch::Receiver<Vec<Destination>>) {
+async fn save_endpoints(
+    options: Arc<EngineOptions>,
+    mut changes: watch::Receiver<Vec<Destination>>,
+) {
     while changes.changed().await.is_ok() {
-        let (path, endpoints) = (
-            options.storage_path.clone(),
-            changes.borrow_and_update().clone(),
-        );
+        let path = options.storage_path.clone();
+        let endpoints = changes.borrow_and_update().clone();
         let _cancelled = crate::task::blocking(move || destinations::save(&path, &endpoints)).await;
     }
 }
 
 /// Serves reload requests. Requests that are queued together share one read of the files.
-async fn read_all(
-    options: Arc<Options>,
+async fn serve_reloads(
+    options: Arc<EngineOptions>,
     sites: Arc<Sites>,
     mut asked: mpsc::UnboundedReceiver<ReloadRequest>,
-    loaded: mpsc::Sender<Loaded>,
+    loaded: mpsc::Sender<LoadedConfig>,
 ) {
     while let Some(mut last) = asked.recv().await {
-        let mut answers = Vec::from_iter(last.answer.take());
+        let mut responses = Vec::from_iter(last.reply.take());
         while let Ok(mut next) = asked.try_recv() {
-            answers.extend(next.answer.take());
+            responses.extend(next.reply.take());
             last = next;
         }
         let web = read_web(&sites).await;
         let options = options.clone();
         let reading = crate::task::blocking(move || read(&options, last.texts));
         let config = reading.await.unwrap_or_else(|error| Err(error.to_string()));
-        let read = Loaded {
+        let read = LoadedConfig {
             config,
-            reply: Reply { web, answers },
+            reply: ReloadReply {
+                web_result: web,
+                responders: responses,
+            },
         };
         if loaded.send(read).await.is_err() {
             return;
@@ -251,8 +273,8 @@ async fn read_web(sites: &Arc<Sites>) -> Result<(), String> {
 }
 
 fn read(
-    options: &Options,
-    texts: Option<Texts>,
+    options: &EngineOptions,
+    texts: Option<StoredSnapshot>,
 ) -> Result<(Config, Option<ReloadedService>), String> {
     let config = options.load_config().map_err(|error| error.to_string())?;
     let fresh = ReloadedService::read(&config, texts)?;

@@ -53,7 +53,7 @@ fn a_deleted_folder_gets_its_lock_and_files_back() {
     folder.claim().unwrap();
     fs::remove_file(path.join("incarnation")).unwrap();
     folder.claim().unwrap();
-    assert_eq!(folder.deleted.load(Relaxed), 0);
+    assert_eq!(folder.times_deleted.load(Relaxed), 0);
     fs::remove_dir_all(&path).unwrap();
     folder.claim().unwrap();
     for name in KEPT {
@@ -66,14 +66,15 @@ fn a_deleted_folder_gets_its_lock_and_files_back() {
         folder.claim().unwrap();
         assert!(KEPT.iter().all(|name| path.join(name).exists()), "{part}");
     }
-    assert_eq!(folder.deleted.load(Relaxed), 3);
+    assert_eq!(folder.times_deleted.load(Relaxed), 3);
 }
 
 #[test]
 fn after_a_quiet_time_the_next_check_notices_a_new_file_and_a_deletion() {
     let dir = tempfile::tempdir().unwrap();
     let path = dir.path().join("data");
-    let (folder, mut seen) = (watched(&path), Seen::default());
+    let folder = watched(&path);
+    let mut seen = CheckHistory::default();
     let mut check_after = |change: &dyn Fn()| {
         while seen.unchanged_checks <= THOROUGH_AFTER_CHANGE {
             folder.check_if_changed(&mut seen);
@@ -85,19 +86,31 @@ fn after_a_quiet_time_the_next_check_notices_a_new_file_and_a_deletion() {
     };
     let new = "adopted/01/wal/shard-000/new-file";
     check_after(&|| write(&path, new, new));
-    assert!((folder.handles.lock().unwrap().files).contains_key(&path.join(new)));
+    assert!(
+        folder
+            .handles
+            .lock()
+            .unwrap()
+            .files
+            .contains_key(&path.join(new))
+    );
     for (before, name) in (0..).zip(["lock", "wal/shards", "service", ""]) {
         let gone = path.join(name);
-        check_after(&|| (fs::remove_file(&gone).or_else(|_| fs::remove_dir_all(&gone))).unwrap());
-        assert_eq!(folder.deleted.load(Relaxed), before + 1, "{name}");
+        check_after(&|| {
+            fs::remove_file(&gone)
+                .or_else(|_| fs::remove_dir_all(&gone))
+                .unwrap()
+        });
+        assert_eq!(folder.times_deleted.load(Relaxed), before + 1, "{name}");
         assert!(gone.exists() && path.join(new).exists(), "{name}");
     }
 }
 
 #[test]
-fn the_shards_learn_of_a_file_that_is_deleted_from_a_log() {
+fn the_shards_learn_of_a_file_that_is_deleted_from_a_wal() {
     let dir = tempfile::tempdir().unwrap();
-    let (folder, mut seen) = (watched(dir.path()), Seen::default());
+    let folder = watched(dir.path());
+    let mut seen = CheckHistory::default();
     let mut changes_after = |checks| {
         (0..checks).for_each(|_| folder.check_if_changed(&mut seen));
         folder.changes()
@@ -109,9 +122,10 @@ fn the_shards_learn_of_a_file_that_is_deleted_from_a_log() {
 }
 
 #[test]
-fn checks_stay_thorough_if_other_files_hide_the_logs() {
+fn checks_stay_thorough_if_other_files_hide_the_wals() {
     let dir = tempfile::tempdir().unwrap();
-    let (folder, mut seen) = (watched(dir.path()), Seen::default());
+    let folder = watched(dir.path());
+    let mut seen = CheckHistory::default();
     (0..20).for_each(|number| write(dir.path(), &format!("stray-{number}"), ""));
     (0..10).for_each(|_| folder.check_if_changed(&mut seen));
     assert_eq!(folder.changes(), 10);
@@ -120,7 +134,8 @@ fn checks_stay_thorough_if_other_files_hide_the_logs() {
 #[test]
 fn checks_stay_thorough_while_a_directory_cannot_be_read() {
     let dir = tempfile::tempdir().unwrap();
-    let (folder, mut seen) = (watched(dir.path()), Seen::default());
+    let folder = watched(dir.path());
+    let mut seen = CheckHistory::default();
     fs::remove_dir_all(dir.path().join("adopted")).unwrap();
     std::os::unix::fs::symlink("adopted", dir.path().join("adopted")).unwrap();
     (0..10).for_each(|_| folder.check_if_changed(&mut seen));
@@ -143,7 +158,7 @@ fn a_folder_that_another_process_has_locked_is_left_alone() {
     let read = |name| fs::read_to_string(path.join(name)).unwrap();
     assert_eq!(read("wal/shards"), "wal/shards");
     assert_eq!(read("wal/shards.replaced"), "other");
-    assert_eq!(folder.replaced.load(Relaxed), 1);
+    assert_eq!(folder.times_replaced.load(Relaxed), 1);
     assert!(folder.is_usable.load(Relaxed));
 }
 

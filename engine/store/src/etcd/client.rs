@@ -1,8 +1,8 @@
 //! Client for etcd's HTTP gateway, with authentication, retries and failover between endpoints.
 //!
-//! The endpoint that answered last is tried first.
+//! The endpoint that responded last is tried first.
 
-use super::wire::{Authenticated, Refusal, decode};
+use super::wire::{Authenticated, ErrorResponse, decode};
 use crate::kv::http::Endpoint;
 use crate::kv::protocol::{Failure, Retry};
 use ringscrape_client::Response;
@@ -98,8 +98,11 @@ impl Client {
     pub(super) async fn call_once(&self, path: &str, request: &Value) -> Result<Vec<u8>, Failure> {
         let endpoint = self.endpoint();
         let attempt = async { endpoint.body(&mut self.open(path, request).await?).await };
-        let late =
-            |_| Failure::Lost(endpoint.named(&format!("no answer within {ATTEMPT_TIMEOUT:?}")));
+        let late = |_| {
+            Failure::OutcomeUnknown(
+                endpoint.with_url(&format!("no response within {ATTEMPT_TIMEOUT:?}")),
+            )
+        };
         timeout(ATTEMPT_TIMEOUT, attempt).await.map_err(late)?
     }
 
@@ -135,8 +138,8 @@ impl Client {
         let request = json!({"name": self.settings.username, "password": self.settings.password});
         let mut response = self.post("auth/authenticate", &request, None).await?;
         let body = self.endpoint().body(&mut response).await;
-        let answer = body.and_then(|body| decode::<Authenticated>(&body));
-        let token = answer
+        let response = body.and_then(|body| decode::<Authenticated>(&body));
+        let token = response
             .map_err(|failure| Failure::Unreachable(failure.to_string()))?
             .token;
         *self.lock_token() = Some(token.clone());
@@ -162,12 +165,13 @@ impl Client {
         if response.status.is_success() {
             return Ok(response);
         }
-        let (status, mut body) = (response.status.as_u16(), Vec::new());
+        let status = response.status.as_u16();
+        let mut body = Vec::new();
         // If the body cannot be read, the status alone classifies the failure.
         let _ = response.read(&mut body, ERROR_BYTES_MAX).await;
-        let refusal = decode::<Refusal>(&body).unwrap_or_default();
+        let refusal = decode::<ErrorResponse>(&body).unwrap_or_default();
         let text = match refusal.message.is_empty() {
-            true => endpoint.named(&format!("answered {status}")),
+            true => endpoint.with_url(&format!("responded with {status}")),
             false => refusal.message,
         };
         Err(failure_of(refusal.code, status, text))
@@ -190,7 +194,7 @@ fn failure_of(grpc_code: u32, status: u16, text: String) -> Failure {
         _ if text.contains("no leader") => Failure::Unreachable(text),
         // The server has no v3 gateway.
         0 if status == 404 => Failure::Refused(format!("{text}: etcd 3.4 or later is required")),
-        _ => Failure::Lost(text),
+        _ => Failure::OutcomeUnknown(text),
     }
 }
 
@@ -209,9 +213,12 @@ mod tests {
         check(3, "request is too large", Failure::TooLarge);
         check(3, "too many operations", Failure::Refused);
         check(8, "database space exceeded", Failure::Refused);
-        check(14, "request timed out", Failure::Lost);
+        check(14, "request timed out", Failure::OutcomeUnknown);
         check(14, "etcdserver: no leader", Failure::Unreachable);
         check(16, "invalid auth token", Failure::Unauthenticated);
-        assert!(matches!(failure_of(0, 502, "x".into()), Failure::Lost(_)));
+        assert!(matches!(
+            failure_of(0, 502, "x".into()),
+            Failure::OutcomeUnknown(_)
+        ));
     }
 }

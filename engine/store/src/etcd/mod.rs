@@ -7,7 +7,8 @@ mod wire;
 
 use crate::kv::keys::Keys;
 use crate::kv::protocol::{
-    Boxed, Check, Failure, Limits, Listing, Observer, Operation, Reply, Retry, Server, Versioned,
+    Boxed, Check, Failure, Limits, Listing, Observer, Operation, Reply, Retry, Server,
+    VersionedValue,
 };
 use client::Client;
 use ringscrape_config::scraping_service::EtcdSettings;
@@ -45,8 +46,10 @@ impl Etcd {
     /// Reads all keys in pages, at the revision of the first page.
     async fn snapshot(&self) -> Result<Snapshot, Failure> {
         let prefix = self.keys.prefix.as_bytes();
-        let (mut from, end) = (prefix.to_vec(), prefix_end(prefix));
-        let (mut listing, mut limit) = (Listing::default(), PAGE_KEYS);
+        let mut from = prefix.to_vec();
+        let end = prefix_end(prefix);
+        let mut listing = Listing::default();
+        let mut limit = PAGE_KEYS;
         loop {
             let request = wire::page(&from, &end, listing.configs.revision, limit);
             let page: Range = match self.client.call("kv/range", &request, Retry::Always).await {
@@ -56,7 +59,8 @@ impl Etcd {
                     continue;
                 }
                 Err(Failure::Compacted) => {
-                    (listing, from) = (Listing::default(), prefix.to_vec());
+                    listing = Listing::default();
+                    from = prefix.to_vec();
                     continue;
                 }
                 Err(failure) => return Err(failure),
@@ -85,7 +89,8 @@ impl Etcd {
             Check::NoPutSince(revision) => {
                 let prefix = self.keys.prefix.as_bytes();
                 let reserved = self.keys.reserved().into_bytes();
-                let (after_reserved, end) = (prefix_end(&reserved), prefix_end(prefix));
+                let after_reserved = prefix_end(&reserved);
+                let end = prefix_end(prefix);
                 vec![
                     wire::is_unwritten_since(prefix, &reserved, *revision),
                     wire::is_unwritten_since(&after_reserved, &end, *revision),
@@ -122,18 +127,18 @@ impl Server for Etcd {
         Box::pin(async { Ok(self.snapshot().await?.listing) })
     }
 
-    fn get<'a>(&'a self, keys: &'a [String]) -> Reply<'a, (u64, Vec<Option<Versioned>>)> {
+    fn get<'a>(&'a self, keys: &'a [String]) -> Reply<'a, (u64, Vec<Option<VersionedValue>>)> {
         let reads = keys.iter().map(|key| wire::get(key.as_bytes())).collect();
         Box::pin(async move {
             let txn = self.txn(Vec::new(), reads, Retry::Always).await?;
             if txn.responses.len() != keys.len() {
-                return Err(Failure::Lost(
+                return Err(Failure::OutcomeUnknown(
                     "etcd did not return a result for every key".to_owned(),
                 ));
             }
             let found = txn.responses.into_iter().map(|mut part| {
                 let kv = part.response_range.kvs.pop()?;
-                Some(Versioned {
+                Some(VersionedValue {
                     value: kv.value.0,
                     revision: kv.mod_revision.0,
                 })

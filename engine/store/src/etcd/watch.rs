@@ -25,14 +25,14 @@ const OPEN_TIMEOUT: Duration = Duration::from_secs(4);
 const LINE_BYTES_MAX: usize = 512 << 20;
 
 /// Why a watch ended.
-enum End {
+enum WatchEnd {
     /// The watch was interrupted, and can resume at the last revision that it saw.
     Broken(String),
-    /// The server answers, but all keys must be listed again.
+    /// The server responds, but all keys must be listed again.
     Outdated(String),
 }
 
-impl From<Failure> for End {
+impl From<Failure> for WatchEnd {
     fn from(failure: Failure) -> Self {
         match failure {
             Failure::Compacted => Self::Outdated(failure.to_string()),
@@ -44,15 +44,16 @@ impl From<Failure> for End {
 impl Etcd {
     pub(super) async fn watch_for_ever(&self, observer: &Observer) {
         let revision = |known: &Option<Snapshot>| Some(known.as_ref()?.listing.configs.revision);
-        let (mut known, mut backoff) = (None, BACKOFF_MIN);
+        let mut known = None;
+        let mut backoff = BACKOFF_MIN;
         loop {
             let before = revision(&known);
-            match self.follow(&mut known, observer).await {
-                Err(End::Broken(reason)) => {
+            match self.watch_changes(&mut known, observer).await {
+                Err(WatchEnd::Broken(reason)) => {
                     observer.disconnected(reason);
                     self.client.next_endpoint();
                 }
-                Err(End::Outdated(reason)) => {
+                Err(WatchEnd::Outdated(reason)) => {
                     debug!(reason, "listing all keys in etcd again");
                     known = None;
                 }
@@ -65,11 +66,11 @@ impl Etcd {
         }
     }
 
-    async fn follow(
+    async fn watch_changes(
         &self,
         known: &mut Option<Snapshot>,
         observer: &Observer,
-    ) -> Result<Infallible, End> {
+    ) -> Result<Infallible, WatchEnd> {
         let known = match known {
             Some(known) => known,
             None => {
@@ -83,20 +84,21 @@ impl Etcd {
             known.listing.configs.revision + 1,
         );
         let opened = timeout(OPEN_TIMEOUT, self.client.open("watch", &request)).await;
-        let mut lines =
-            Lines::new(opened.map_err(|_| End::Broken("etcd watch setup timed out".to_owned()))??);
+        let mut lines = Lines::new(
+            opened.map_err(|_| WatchEnd::Broken("etcd watch setup timed out".to_owned()))??,
+        );
         let watched = AtomicU64::new(0);
         let mut probe = std::pin::pin!(self.probe(&watched));
         loop {
             watched.store(known.listing.configs.revision, Relaxed);
             let line = tokio::select! {
-                line = lines.next() => line.map_err(End::Broken)?,
+                line = lines.next() => line.map_err(WatchEnd::Broken)?,
                 end = &mut probe => return end,
             };
             let line: WatchLine = decode(&line)?;
             if let Some(refusal) = line.error {
                 // List all keys again, because a resumed watch might fail at the same revision.
-                return Err(End::Outdated(refusal.message));
+                return Err(WatchEnd::Outdated(refusal.message));
             }
             self.apply_events(known, &line.result)?;
             if line.result.created || !line.result.events.is_empty() {
@@ -105,7 +107,7 @@ impl Etcd {
         }
     }
 
-    fn apply_events(&self, known: &mut Snapshot, result: &WatchResult) -> Result<(), End> {
+    fn apply_events(&self, known: &mut Snapshot, result: &WatchResult) -> Result<(), WatchEnd> {
         if result.canceled {
             return Err(Failure::Compacted.into());
         }
@@ -113,10 +115,11 @@ impl Etcd {
         let is_other = result.header.cluster_id != known.cluster_id;
         if is_other || result.created && result.header.revision.0 < listing.configs.revision {
             warn!("etcd was reset or replaced: reading all configurations again");
-            return Err(End::Outdated("etcd was reset".to_owned()));
+            return Err(WatchEnd::Outdated("etcd was reset".to_owned()));
         }
         for event in &result.events {
-            let (key, revision) = (self.keys.read(&event.kv.key.0), event.kv.mod_revision.0);
+            let key = self.keys.read(&event.kv.key.0);
+            let revision = event.kv.mod_revision.0;
             match event.r#type {
                 EventKind::Put => listing.put(key, &event.kv.value.0, revision),
                 EventKind::Delete => listing.delete(key),
@@ -128,14 +131,15 @@ impl Etcd {
 
     /// Polls the revision of the last change. Returns when a poll fails or the watch keeps lagging
     /// behind that revision.
-    async fn probe(&self, watched: &AtomicU64) -> Result<Infallible, End> {
+    async fn probe(&self, watched: &AtomicU64) -> Result<Infallible, WatchEnd> {
         let key = self.keys.changed().into_bytes();
         let request = wire::page(&key, &[&key[..], &[0]].concat(), 0, 1);
         let mut behind = 0;
         while behind < PROBES_BEHIND_MAX {
             tokio::time::sleep(PROBE_INTERVAL).await;
             let body = timeout(PROBE_TIMEOUT, self.client.call_once("kv/range", &request)).await;
-            let late = |_| End::Broken(format!("etcd did not answer within {PROBE_TIMEOUT:?}"));
+            let late =
+                |_| WatchEnd::Broken(format!("etcd did not respond within {PROBE_TIMEOUT:?}"));
             let range: Range = decode(&body.map_err(late)??)?;
             let last = range.kvs.first().map_or(0, |kv| kv.mod_revision.0);
             behind = if last > watched.load(Relaxed) {
@@ -144,7 +148,7 @@ impl Etcd {
                 0
             };
         }
-        Err(End::Outdated("the watch missed changes".to_owned()))
+        Err(WatchEnd::Outdated("the watch missed changes".to_owned()))
     }
 }
 

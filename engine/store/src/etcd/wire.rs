@@ -91,7 +91,7 @@ pub(super) struct Authenticated {
 #[serde(default)]
 pub(super) struct WatchLine {
     pub(super) result: WatchResult,
-    pub(super) error: Option<Refusal>,
+    pub(super) error: Option<ErrorResponse>,
 }
 
 #[derive(Default, Deserialize)]
@@ -122,7 +122,7 @@ pub(super) enum EventKind {
 /// The body of an error response, with its gRPC code.
 #[derive(Default, Deserialize)]
 #[serde(default)]
-pub(super) struct Refusal {
+pub(super) struct ErrorResponse {
     #[serde(alias = "grpc_code")]
     pub(super) code: u32,
     pub(super) message: String,
@@ -130,7 +130,7 @@ pub(super) struct Refusal {
 
 pub(super) fn decode<T: DeserializeOwned>(body: &[u8]) -> Result<T, Failure> {
     serde_json::from_slice(body)
-        .map_err(|error| Failure::Lost(format!("cannot parse the response: {error}")))
+        .map_err(|error| Failure::OutcomeUnknown(format!("cannot parse the response: {error}")))
 }
 
 /// The smallest key that sorts after every key starting with `prefix`.
@@ -157,7 +157,8 @@ pub(super) fn operation(operation: &Operation) -> Value {
         }
         Operation::Delete(key) => json!({"request_delete_range": {"key": base64(key.as_bytes())}}),
         Operation::DeletePrefix(prefix) => {
-            let (from, end) = (prefix.as_bytes(), prefix_end(prefix.as_bytes()));
+            let from = prefix.as_bytes();
+            let end = prefix_end(prefix.as_bytes());
             json!({"request_delete_range": {"key": base64(from), "range_end": base64(&end)}})
         }
     }

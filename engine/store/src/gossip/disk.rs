@@ -1,8 +1,8 @@
 //! Persists this node's replica of the gossip store. Entries are written to disk before they take
 //! effect.
 
-use super::super::log::{Log, OpenError, WriteError};
-use super::saved::{Metadata, Saved};
+use super::super::batch_file::{BatchFile, OpenError, WriteError};
+use super::saved::{Metadata, SavedFrame};
 use crate::{Change, Configs, Origin, Outcome, StoreError, StoredConfig};
 use ringscrape_cluster::store::{
     Content, Entry, Held, Lost, Members, Past, Remembered, Replica, Verdict,
@@ -13,25 +13,25 @@ use tracing::{error, warn};
 
 /// The record of how up to date the replica is (`Past`) is saved again after this much time in
 /// contact with a majority of the nodes.
-const PAST_MS: u64 = 60 * 60 * 1_000;
+const PROGRESS_SAVE_INTERVAL_MS: u64 = 60 * 60 * 1_000;
 /// How often the list of members is saved while it does not change.
-const MEMBERS_MS: i64 = 10 * 60 * 1_000;
+const MEMBERS_SAVE_INTERVAL_MS: i64 = 10 * 60 * 1_000;
 
 /// This node's replica of the store, the file that persists it, and the configurations that it
 /// holds.
 #[derive(Debug)]
-pub(super) struct Disk {
+pub(super) struct DiskReplica {
     path: PathBuf,
-    me: Arc<str>,
+    node_name: Arc<str>,
     /// The open file, or `None` if it cannot be used.
-    log: Option<Log>,
+    file: Option<BatchFile>,
     pub(super) replica: Replica,
     /// The last saved record of how up to date the replica is.
     saved_past: Past,
     /// The members that have recently counted towards a quorum.
-    remembered: Remembered,
+    recent_members: Remembered,
     /// When the list of recent quorum members was last saved.
-    remembered_ms: Option<i64>,
+    members_saved_ms: Option<i64>,
     pub(super) configs: Arc<Configs>,
     /// Whether the replica was loaded from disk without data loss, or has caught up with a majority
     /// of the nodes.
@@ -39,24 +39,24 @@ pub(super) struct Disk {
     /// Whether the replica has matched a peer's replica since the process started or the replica
     /// was last discarded. Until then it may be stale, so it does not acknowledge other nodes'
     /// writes.
-    pub(super) is_compared: bool,
+    pub(super) has_matched_peer: bool,
     /// How many times the replica was discarded as stale (reset) since the process started.
     pub(super) generation: u64,
 }
 
-impl Disk {
+impl DiskReplica {
     pub(super) fn new(path: PathBuf, me: Arc<str>) -> Self {
         Self {
             path,
             replica: Replica::new(me.clone()),
-            me,
-            log: None,
+            node_name: me,
+            file: None,
             saved_past: Past::default(),
-            remembered: Remembered::default(),
-            remembered_ms: None,
+            recent_members: Remembered::default(),
+            members_saved_ms: None,
             configs: Arc::default(),
             is_complete: false,
-            is_compared: false,
+            has_matched_peer: false,
             generation: 0,
         }
     }
@@ -64,12 +64,12 @@ impl Disk {
     /// Reads the file unless it is open. A damaged file is moved aside, and peers supply what is
     /// missing.
     pub(super) fn open(&mut self) -> Result<(), String> {
-        if self.log.is_some() {
+        if self.file.is_some() {
             return Ok(());
         }
-        let saved = match Log::open::<Saved>(self.path.clone()) {
+        let saved = match BatchFile::open::<SavedFrame>(self.path.clone()) {
             Ok((log, saved)) => {
-                self.log = Some(log);
+                self.file = Some(log);
                 saved
             }
             Err(OpenError { batches, reason }) if batches.is_empty() => return Err(reason),
@@ -79,11 +79,11 @@ impl Disk {
                     "the configuration store's file is damaged; moving it aside"
                 );
                 self.move_aside("damaged")?;
-                let opened = Log::open::<Saved>(self.path.clone());
-                self.log = Some(opened.map_err(|unusable| unusable.reason)?.0);
+                let opened = BatchFile::open::<SavedFrame>(self.path.clone());
+                self.file = Some(opened.map_err(|unusable| unusable.reason)?.0);
                 // Drop the saved record of how up to date the replica is (`past`), because the
                 // damaged part of the file may have held a deletion.
-                let without_past = |saved: Saved| Saved {
+                let without_past = |saved: SavedFrame| SavedFrame {
                     metadata: Metadata {
                         past: None,
                         ..saved.metadata
@@ -99,12 +99,12 @@ impl Disk {
                 self.saved_past = past;
             }
             if let Some(members) = &saved.metadata.members {
-                self.remembered = Remembered::of(members);
+                self.recent_members = Remembered::of(members);
             }
             // Apply a deletion however old it is, because the entry that it deletes was loaded from
             // this same file.
             let verdict = self.replica.judge(saved.into_held());
-            self.take(&verdict);
+            self.apply_accepted(&verdict);
         }
         let has_mark = self.replica.past().mark.is_some();
         if !has_mark && self.replica.entries().next().is_some() {
@@ -120,25 +120,27 @@ impl Disk {
     }
 
     /// Adds to `members` the nodes that counted towards a quorum within the last hour.
-    pub(super) fn complete(&mut self, members: &mut Members, now_ms: i64) {
-        let is_changed = self.remembered.complete(members, &self.me, now_ms);
+    pub(super) fn add_recent_members(&mut self, members: &mut Members, now_ms: i64) {
+        let is_changed = self
+            .recent_members
+            .complete(members, &self.node_name, now_ms);
         let is_old = self
-            .remembered_ms
-            .is_none_or(|ms| ms.saturating_add(MEMBERS_MS) <= now_ms);
+            .members_saved_ms
+            .is_none_or(|ms| ms.saturating_add(MEMBERS_SAVE_INTERVAL_MS) <= now_ms);
         if is_changed || is_old {
-            let members = self.remembered.list();
+            let members = self.recent_members.list();
             let metadata = Metadata {
                 members: Some(members),
                 ..Metadata::default()
             };
             self.save_metadata(metadata);
-            self.remembered_ms = Some(now_ms);
+            self.members_saved_ms = Some(now_ms);
         }
     }
 
     /// Saves metadata that is needed only when the process next starts.
     fn save_metadata(&mut self, metadata: Metadata) {
-        let saved = Saved {
+        let saved = SavedFrame {
             entries: Vec::new(),
             metadata,
         };
@@ -162,22 +164,23 @@ impl Disk {
     /// been reported yet.
     pub(super) fn store(&mut self, verdict: &Verdict) -> Result<Vec<Lost>, WriteError> {
         if !verdict.taken.is_empty() {
-            self.save(&Saved::of(&verdict.taken, Metadata::default()))?;
+            self.save(&SavedFrame::of(&verdict.taken, Metadata::default()))?;
         }
-        Ok(self.take(verdict))
+        Ok(self.apply_accepted(verdict))
     }
 
-    fn save(&mut self, saved: &Saved) -> Result<(), WriteError> {
-        let (replica, remembered) = (&self.replica, &self.remembered);
+    fn save(&mut self, saved: &SavedFrame) -> Result<(), WriteError> {
+        let replica = &self.replica;
+        let remembered = &self.recent_members;
         let all = || {
             let metadata = Metadata {
                 past: Some(replica.past()),
                 members: Some(remembered.list()),
                 ..Metadata::default()
             };
-            Saved::of(&replica.all_held().collect::<Vec<Held>>(), metadata)
+            SavedFrame::of(&replica.all_held().collect::<Vec<Held>>(), metadata)
         };
-        match &mut self.log {
+        match &mut self.file {
             Some(log) => log.add(saved, all),
             None => Err(WriteError::NotWritten(format!(
                 "{}: cannot be used",
@@ -186,7 +189,7 @@ impl Disk {
         }
     }
 
-    fn take(&mut self, verdict: &Verdict) -> Vec<Lost> {
+    fn apply_accepted(&mut self, verdict: &Verdict) -> Vec<Lost> {
         let lost = self.replica.take(verdict);
         if verdict.taken.is_empty() {
             return lost;
@@ -209,10 +212,12 @@ impl Disk {
 
     /// Records `elapsed_ms` of contact with a majority, and that this replica has all confirmed
     /// writes up to `revision`.
-    pub(super) fn in_touch(&mut self, revision: u64, elapsed_ms: u64) {
+    pub(super) fn record_majority_contact(&mut self, revision: u64, elapsed_ms: u64) {
         self.replica.in_touch(revision, elapsed_ms);
-        let (past, saved) = (self.replica.past(), self.saved_past);
-        let is_old = past.observed_ms >= saved.observed_ms.saturating_add(PAST_MS);
+        let past = self.replica.past();
+        let saved = self.saved_past;
+        let is_old =
+            past.observed_ms >= saved.observed_ms.saturating_add(PROGRESS_SAVE_INTERVAL_MS);
         if is_old || saved.mark.is_none() || past.forgotten > saved.forgotten {
             let metadata = Metadata {
                 past: Some(past),
@@ -224,13 +229,13 @@ impl Disk {
     }
 
     /// Discards the stale replica of a node that was offline for too long, and starts an empty one.
-    pub(super) fn forget(&mut self) -> Result<(), String> {
-        self.log = None;
+    pub(super) fn reset(&mut self) -> Result<(), String> {
+        self.file = None;
         self.move_aside("stale")?;
         *self = Self {
-            remembered: std::mem::take(&mut self.remembered),
+            recent_members: std::mem::take(&mut self.recent_members),
             generation: self.generation + 1,
-            ..Self::new(self.path.clone(), self.me.clone())
+            ..Self::new(self.path.clone(), self.node_name.clone())
         };
         self.open()
     }

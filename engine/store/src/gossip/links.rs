@@ -9,24 +9,24 @@ use std::sync::Arc;
 use tokio::sync::mpsc;
 
 /// The maximum number of queued requests from other members. Further ones wait in their streams.
-const QUESTIONS_MAX: usize = 64;
+const REQUESTS_MAX: usize = 64;
 
 pub(crate) type BoxFuture<T> = Boxed<'static, T>;
 
 /// The store's connection to the other cluster members. Tests replace it with an in-memory network.
-pub(crate) trait Links: Send + Sync + 'static {
+pub(crate) trait PeerTransport: Send + Sync + 'static {
     /// The name of this node.
-    fn me(&self) -> &Arc<str>;
+    fn node_name(&self) -> &Arc<str>;
     /// The current members, or why they are unknown.
     fn members(&self) -> BoxFuture<Result<Members, String>>;
     /// Sends a request to another member and returns its response.
-    fn ask(&self, to: &Arc<str>, question: Vec<u8>) -> BoxFuture<Result<Vec<u8>, String>>;
+    fn send_request(&self, to: &Arc<str>, query: Vec<u8>) -> BoxFuture<Result<Vec<u8>, String>>;
 }
 
 /// The store's connection to the cluster, through this node's gossip thread.
 #[derive(Debug, Clone)]
 pub struct GossipLinks {
-    me: Arc<str>,
+    node_name: Arc<str>,
     mailbox: mpsc::Sender<ToGossip>,
     slot: StoreSlot,
 }
@@ -35,7 +35,7 @@ impl GossipLinks {
     /// Creates a connection that uses a running gossip thread.
     pub fn new(thread: &GossipThread) -> Self {
         Self {
-            me: thread.name.clone(),
+            node_name: thread.name.clone(),
             mailbox: thread.mailbox.clone(),
             slot: thread.store.clone(),
         }
@@ -43,14 +43,14 @@ impl GossipLinks {
 
     /// Subscribes to the requests of other members. Only the first call succeeds.
     pub fn questions(&self) -> Option<mpsc::Receiver<StoreQuestion>> {
-        let (sender, receiver) = mpsc::channel(QUESTIONS_MAX);
+        let (sender, receiver) = mpsc::channel(REQUESTS_MAX);
         self.slot.set(sender).ok().map(|()| receiver)
     }
 }
 
-impl Links for GossipLinks {
-    fn me(&self) -> &Arc<str> {
-        &self.me
+impl PeerTransport for GossipLinks {
+    fn node_name(&self) -> &Arc<str> {
+        &self.node_name
     }
 
     fn members(&self) -> BoxFuture<Result<Members, String>> {
@@ -62,7 +62,7 @@ impl Links for GossipLinks {
         })
     }
 
-    fn ask(&self, to: &Arc<str>, question: Vec<u8>) -> BoxFuture<Result<Vec<u8>, String>> {
-        Box::pin(ask_peer(self.mailbox.clone(), to.clone(), question))
+    fn send_request(&self, to: &Arc<str>, request: Vec<u8>) -> BoxFuture<Result<Vec<u8>, String>> {
+        Box::pin(ask_peer(self.mailbox.clone(), to.clone(), request))
     }
 }

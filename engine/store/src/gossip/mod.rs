@@ -16,8 +16,8 @@ pub use links::GossipLinks;
 use super::driver::{Backend, Publisher};
 use super::plan::changes_nothing;
 use super::{Applied, Change, Configs, StoreError};
-use disk::Disk;
-use links::Links;
+use disk::DiskReplica;
+use links::PeerTransport;
 use ringscrape_cluster::store::{
     Answer, BATCH_BYTES_MAX, Entry, Held, Lost, Meeting, Members, Question, REMOVAL_LIFETIME_MS,
 };
@@ -30,46 +30,46 @@ use tokio::sync::{Notify, Semaphore, mpsc};
 use tracing::warn;
 
 /// The maximum number of requests from other members that are handled concurrently.
-const ANSWERS_AT_ONCE: usize = 8;
+const CONCURRENT_REQUESTS_MAX: usize = 8;
 /// The maximum size of a response before compression. The largest batch fits.
-const ANSWER_BYTES_MAX: usize = BATCH_BYTES_MAX + (1 << 20);
+const RESPONSE_BYTES_MAX: usize = BATCH_BYTES_MAX + (1 << 20);
 /// Batches up to this size fit into a message even if they do not compress.
-const ALWAYS_FITS_BYTES: usize = packing::PACKED_BYTES_MAX / 2;
+const ALWAYS_FITS_BYTES: usize = packing::COMPRESSED_BYTES_MAX / 2;
 
 pub(super) struct Gossip(Arc<Shared>);
 
 /// The state shared by the gossip store's tasks.
 struct Shared {
-    links: Box<dyn Links>,
+    links: Box<dyn PeerTransport>,
     publisher: Publisher,
     /// The replica and its file. The lock is held during disk I/O, so only blocking threads take
     /// it.
-    disk: Arc<Mutex<Disk>>,
+    disk: Arc<Mutex<DiskReplica>>,
     /// Notified when a peer's replica differs, to start the next sync round early.
     is_behind: Notify,
 }
 
 impl Gossip {
     /// Loads the replica's file, publishes its content as the last known configurations, and starts
-    /// serving the peers' requests that arrive on `questions`.
+    /// serving the peers' requests that arrive over the gossip thread's channel.
     pub(super) fn start(
         path: PathBuf,
-        links: impl Links,
-        questions: mpsc::Receiver<StoreQuestion>,
+        links: impl PeerTransport,
+        requests: mpsc::Receiver<StoreQuestion>,
         publisher: Publisher,
     ) -> Self {
-        let mut disk = Disk::new(path, links.me().clone());
+        let mut disk = DiskReplica::new(path, links.node_name().clone());
         if let Err(reason) = disk.open() {
-            publisher.lost(reason);
+            publisher.mark_disconnected(reason);
         }
-        publisher.last_known(disk.configs.clone());
+        publisher.publish_cached(disk.configs.clone());
         let shared = Arc::new(Shared {
             links: Box::new(links),
             publisher,
             disk: Arc::new(Mutex::new(disk)),
             is_behind: Notify::new(),
         });
-        task::spawn(answer_all(shared.clone(), questions));
+        task::spawn(respond_to_all(shared.clone(), requests));
         Self(shared)
     }
 }
@@ -100,7 +100,7 @@ impl Shared {
         let members = self.links.members().await;
         let mut members = members.map_err(StoreError::NotConnected)?;
         self.with_disk(|disk, _| {
-            disk.complete(&mut members, clock::now_ms());
+            disk.add_recent_members(&mut members, clock::now_ms());
             Ok(members)
         })
         .await
@@ -109,9 +109,10 @@ impl Shared {
     /// Runs `work` on a blocking thread, and publishes its changes.
     async fn with_disk<T: Send + 'static>(
         &self,
-        work: impl FnOnce(&mut Disk, &Publisher) -> Result<T, StoreError> + Send + 'static,
+        work: impl FnOnce(&mut DiskReplica, &Publisher) -> Result<T, StoreError> + Send + 'static,
     ) -> Result<T, StoreError> {
-        let (disk, publisher) = (self.disk.clone(), self.publisher.clone());
+        let disk = self.disk.clone();
+        let publisher = self.publisher.clone();
         let working = ringscrape_runtime::task::blocking(move || {
             let mut disk = disk.lock().unwrap_or_else(PoisonError::into_inner);
             let before = disk.configs.clone();
@@ -142,18 +143,18 @@ impl Shared {
     }
 
     /// Merges entries received from a peer into the local replica.
-    async fn take(&self, entries: Vec<Held>) -> Result<(), StoreError> {
+    async fn merge_entries(&self, entries: Vec<Held>) -> Result<(), StoreError> {
         let taken = self.with_disk(move |disk, _| {
             let verdict = disk.replica.judge(entries);
             Ok(disk.store(&verdict)?)
         });
-        report(&taken.await?);
+        log_lost_writes(&taken.await?);
         Ok(())
     }
 
     /// Discards the stale replica, unless that was already done since `generation` (the count of
     /// such resets) was read. Several peers may find it stale at the same time.
-    async fn forget(&self, generation: u64) -> Result<(), StoreError> {
+    async fn reset_replica(&self, generation: u64) -> Result<(), StoreError> {
         self.with_disk(move |disk, _| {
             if disk.generation != generation {
                 return Ok(());
@@ -164,23 +165,23 @@ impl Shared {
                 "this node was offline for longer than deletions are remembered; discarding its \
                  configurations and fetching them from the other nodes"
             );
-            disk.forget().map_err(StoreError::NotConnected)
+            disk.reset().map_err(StoreError::NotConnected)
         })
         .await
     }
 
     /// Handles a request from another member.
-    async fn answer(&self, question: Question) -> Answer {
-        let answered = self.with_disk(|disk, _| match question {
+    async fn respond(&self, request: Question) -> Answer {
+        let responded = self.with_disk(|disk, _| match request {
             Question::Compare(theirs) => {
-                let answer = match disk.replica.meet(&theirs) {
+                let response = match disk.replica.meet(&theirs) {
                     Meeting::TheyAreStale => Answer::Stale,
                     Meeting::WeAreStale => Answer::Failed(
                         "this node was offline too long and must reset its replica".to_owned(),
                     ),
                     Meeting::Good => match disk.replica.differences(&theirs) {
                         None => {
-                            disk.is_compared = true;
+                            disk.has_matched_peer = true;
                             Answer::Equal
                         }
                         Some(known) => Answer::Different {
@@ -189,7 +190,7 @@ impl Shared {
                         },
                     },
                 };
-                Ok((answer, Vec::new()))
+                Ok((response, Vec::new()))
             }
             Question::Exchange {
                 mark,
@@ -199,7 +200,7 @@ impl Shared {
                 if disk.replica.finds_stale(mark, &entries) {
                     return Ok((Answer::Stale, Vec::new()));
                 }
-                if mark.is_none() && !disk.is_compared {
+                if mark.is_none() && !disk.has_matched_peer {
                     // Storing the entries would count towards the write's quorum, but this replica
                     // may still turn out to be stale and be discarded.
                     let reason = "this node has not synced with a peer yet";
@@ -213,22 +214,22 @@ impl Shared {
                 // Entries that do not fit into this response are sent in a later exchange.
                 let entries = entries.take_while(|held| {
                     bytes += held.entry.bytes();
-                    bytes <= ANSWER_BYTES_MAX
+                    bytes <= RESPONSE_BYTES_MAX
                 });
-                let answer = Answer::Stored {
+                let response = Answer::Stored {
                     entries: entries.collect(),
                     beaten: verdict.beaten,
                 };
-                Ok((answer, lost))
+                Ok((response, lost))
             }
         });
-        match answered.await {
-            Ok((answer, lost)) => {
-                report(&lost);
-                if matches!(answer, Answer::Different { .. }) {
+        match responded.await {
+            Ok((response, lost)) => {
+                log_lost_writes(&lost);
+                if matches!(response, Answer::Different { .. }) {
                     self.is_behind.notify_one();
                 }
-                answer
+                response
             }
             Err(error) => Answer::Failed(error.to_string()),
         }
@@ -237,7 +238,10 @@ impl Shared {
 
 /// Checks the changes' preconditions and saves the changes on this node. Returns the entries to
 /// replicate.
-fn write(disk: &mut Disk, changes: &[Change]) -> Result<(Applied, Vec<Arc<Entry>>), StoreError> {
+fn write(
+    disk: &mut DiskReplica,
+    changes: &[Change],
+) -> Result<(Applied, Vec<Arc<Entry>>), StoreError> {
     let outcomes = disk.configs.plan(changes)?;
     if changes_nothing(&outcomes) {
         let revision = disk.configs.revision;
@@ -256,13 +260,13 @@ fn write(disk: &mut Disk, changes: &[Change]) -> Result<(Applied, Vec<Arc<Entry>
         return Err(StoreError::Refused(reason));
     }
     if bytes > ALWAYS_FITS_BYTES {
-        let packed = packing::pack_now(&Question::push(entries.clone()).write());
+        let packed = packing::compress_inline(&Question::push(entries.clone()).write());
         let packed = packed.map_err(StoreError::Refused)?.len();
-        if packed > packing::PACKED_BYTES_MAX {
+        if packed > packing::COMPRESSED_BYTES_MAX {
             let reason = format!(
                 "{packed} compressed bytes exceed the gossip store's limit of {}: use smaller \
                  batches",
-                packing::PACKED_BYTES_MAX
+                packing::COMPRESSED_BYTES_MAX
             );
             return Err(StoreError::Refused(reason));
         }
@@ -274,28 +278,28 @@ fn write(disk: &mut Disk, changes: &[Change]) -> Result<(Applied, Vec<Arc<Entry>
     Ok((Applied { revision, outcomes }, entries))
 }
 
-async fn answer_all(shared: Arc<Shared>, mut questions: mpsc::Receiver<StoreQuestion>) {
-    let permits = Arc::new(Semaphore::new(ANSWERS_AT_ONCE));
+async fn respond_to_all(shared: Arc<Shared>, mut requests: mpsc::Receiver<StoreQuestion>) {
+    let permits = Arc::new(Semaphore::new(CONCURRENT_REQUESTS_MAX));
     while let Ok(permit) = permits.clone().acquire_owned().await {
-        let Some(question) = questions.recv().await else {
+        let Some(request) = requests.recv().await else {
             return;
         };
         let shared = shared.clone();
         task::spawn(async move {
-            let asked = packing::unpack(question.bytes).await;
-            let answer = match asked.and_then(|asked| Question::read(&asked)) {
-                Some(asked) => shared.answer(asked).await,
+            let asked = packing::decompress(request.bytes).await;
+            let response = match asked.and_then(|asked| Question::read(&asked)) {
+                Some(asked) => shared.respond(asked).await,
                 None => Answer::Failed("unknown request: releases differ".to_owned()),
             };
             // The peer may have stopped waiting.
-            let _ = question.answer.send(packing::pack(answer.write()).await);
+            let _ = request.answer.send(packing::pack(response.write()).await);
             drop(permit);
         });
     }
 }
 
 /// Writes an audit log line for each write that lost a conflict with a concurrent one.
-fn report(lost: &[Lost]) {
+fn log_lost_writes(lost: &[Lost]) {
     for Lost { loser, winner } in lost {
         let by = |entry: &Entry| match &entry.content {
             Some(content) => content.changed_by.clone(),

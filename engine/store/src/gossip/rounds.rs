@@ -15,7 +15,7 @@ use tracing::debug;
 
 /// The timeout of one request to another member. It is extended by the same amount for each 4 MiB
 /// of the request.
-const ANSWER_TIMEOUT: Duration = Duration::from_secs(3);
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(3);
 /// How long to wait for responses from a majority.
 const MAJORITY_TIMEOUT: Duration = Duration::from_secs(5);
 /// The pause between two rounds of syncing with peers.
@@ -59,11 +59,11 @@ impl Shared {
             // `mark` is the revision up to which this replica has all confirmed writes. Always send
             // a value, because the peer treats a request without one as a new write.
             let mark = Some(digest.mark.unwrap_or(u64::MAX));
-            let (theirs, known) = match self.ask(peer, &Question::Compare(digest)).await? {
-                Answer::Equal => return self.mark_compared(generation).await,
+            let (theirs, known) = match self.send_request(peer, &Question::Compare(digest)).await? {
+                Answer::Equal => return self.mark_matched_peer(generation).await,
                 Answer::Different { digest, known } => (digest, known),
                 Answer::Stale => {
-                    self.forget(generation).await?;
+                    self.reset_replica(generation).await?;
                     continue;
                 }
                 Answer::Failed(reason) => return Err(reason.into()),
@@ -79,22 +79,22 @@ impl Shared {
                     return Err("the peer has not discarded its stale replica yet".into());
                 }
                 (Meeting::WeAreStale, _) => {
-                    self.forget(generation).await?;
+                    self.reset_replica(generation).await?;
                     continue;
                 }
             };
             if exchange.entries.is_empty() && exchange.wanted.is_empty() {
                 // The replicas differ only in which tombstones have expired.
-                return self.mark_compared(generation).await;
+                return self.mark_matched_peer(generation).await;
             }
-            let question = Question::Exchange {
+            let request = Question::Exchange {
                 mark,
                 entries: exchange.entries,
                 wanted: exchange.wanted,
             };
-            match self.ask(peer, &question).await? {
-                Answer::Stored { entries, .. } => self.take(entries).await?,
-                Answer::Stale => self.forget(generation).await?,
+            match self.send_request(peer, &request).await? {
+                Answer::Stored { entries, .. } => self.merge_entries(entries).await?,
+                Answer::Stale => self.reset_replica(generation).await?,
                 Answer::Failed(reason) => return Err(reason.into()),
                 _ => return Err("unexpected response type".into()),
             }
@@ -104,27 +104,27 @@ impl Shared {
 
     /// Records that the local replica equals a peer's, unless it has been discarded as stale since
     /// the caller read `generation`, the count of such discards.
-    async fn mark_compared(&self, generation: u64) -> Result<u64, SyncError> {
+    async fn mark_matched_peer(&self, generation: u64) -> Result<u64, SyncError> {
         let noted = self.with_disk(move |disk, _| {
-            disk.is_compared |= disk.generation == generation;
+            disk.has_matched_peer |= disk.generation == generation;
             Ok(generation)
         });
         Ok(noted.await?)
     }
 
-    async fn ask(&self, peer: &Arc<str>, question: &Question) -> Result<Answer, String> {
-        let question = question.write();
-        let time_limit = time_limit(ANSWER_TIMEOUT, question.len());
-        let packed = packing::pack(question).await?;
-        let asking = self.links.ask(peer, packed);
-        let answer = match timeout(time_limit, asking).await {
-            Ok(answer) => answer?,
-            Err(_) => return Err(format!("{peer}: no answer within {time_limit:?}")),
+    async fn send_request(&self, peer: &Arc<str>, request: &Question) -> Result<Answer, String> {
+        let request = request.write();
+        let time_limit = time_limit(RESPONSE_TIMEOUT, request.len());
+        let packed = packing::pack(request).await?;
+        let asking = self.links.send_request(peer, packed);
+        let response = match timeout(time_limit, asking).await {
+            Ok(response) => response?,
+            Err(_) => return Err(format!("{peer}: no response within {time_limit:?}")),
         };
         let unreadable = || format!("{peer}: cannot decode the response: releases differ");
-        let answer = packing::unpack(answer).await;
-        answer
-            .and_then(|answer| Answer::read(&answer))
+        let response = packing::decompress(response).await;
+        response
+            .and_then(|response| Answer::read(&response))
             .ok_or_else(unreadable)
     }
 
@@ -133,7 +133,7 @@ impl Shared {
     pub(super) async fn catch_up(self: &Arc<Self>, members: &Members) -> Result<u64, StoreError> {
         let mut generation = self.with_disk(|disk, _| Ok(disk.generation)).await?;
         let mut ballot = members.ballot();
-        ballot.give(self.links.me());
+        ballot.give(self.links.node_name());
         let mut reasons = Vec::new();
         let mut syncs: FuturesUnordered<_> = members
             .others
@@ -150,7 +150,7 @@ impl Shared {
                         // longer count.
                         generation = synced_generation;
                         ballot = members.ballot();
-                        ballot.give(self.links.me());
+                        ballot.give(self.links.node_name());
                     }
                     if synced_generation == generation {
                         ballot.give(peer);
@@ -182,7 +182,7 @@ impl Shared {
         }
         self.with_disk(|disk, publisher| {
             if disk.is_complete {
-                publisher.configs(disk.configs.clone());
+                publisher.publish_configs(disk.configs.clone());
             }
             Ok(())
         })
@@ -197,18 +197,20 @@ impl Shared {
         revision: u64,
     ) -> Result<(), StoreError> {
         let mut ballot = members.ballot();
-        ballot.give(self.links.me());
+        ballot.give(self.links.node_name());
         let bytes = entries.iter().map(|entry| entry.bytes()).sum();
-        let question = Arc::new(Question::push(entries));
-        let (sender, mut answers) = mpsc::channel(members.others.len().max(1));
+        let request = Arc::new(Question::push(entries));
+        let (sender, mut responses) = mpsc::channel(members.others.len().max(1));
         for peer in &members.others {
-            let (this, peer, sender) = (self.clone(), peer.clone(), sender.clone());
-            let question = question.clone();
-            // A separate task lets the request finish even after a majority has answered.
+            let this = self.clone();
+            let peer = peer.clone();
+            let sender = sender.clone();
+            let request = request.clone();
+            // A separate task lets the request finish even after a majority has responded.
             task::spawn(async move {
-                let answer = this.ask(&peer, &question).await;
-                // Ignore the error: the channel is closed once a majority has answered.
-                let _ = sender.send((peer, answer)).await;
+                let response = this.send_request(&peer, &request).await;
+                // Ignore the error: the channel is closed once a majority has responded.
+                let _ = sender.send((peer, response)).await;
             });
         }
         drop(sender);
@@ -216,7 +218,7 @@ impl Shared {
         let mut is_beaten = false;
         let until = Instant::now() + time_limit(MAJORITY_TIMEOUT, bytes);
         while !ballot.is_won() {
-            match tokio::time::timeout_at(until, answers.recv()).await {
+            match tokio::time::timeout_at(until, responses.recv()).await {
                 Ok(Some((peer, Ok(Answer::Stored { beaten, .. })))) => {
                     is_beaten |= !beaten.is_empty();
                     ballot.give(&peer);
@@ -257,21 +259,23 @@ impl Shared {
                 Ok(members) if members.is_majority_present() => {
                     startup_rounds = 0;
                     if let Err(error) = self.publish(members).await {
-                        self.publisher.lost(error.to_string());
+                        self.publisher.mark_disconnected(error.to_string());
                     }
                 }
                 Ok(members) if members.counted.is_empty() => self.publisher.waiting_for_members(),
                 // The node is still looking for its cluster, so do not report the store as
                 // unavailable yet.
                 Err(StoreError::NotConnected(_)) if startup_rounds > 0 => {}
-                Ok(members) => self.publisher.lost(format!(
+                Ok(members) => self.publisher.mark_disconnected(format!(
                     "{} of {} members are present, but {} are needed",
                     members.present,
                     members.counted.len(),
                     members.majority()
                 )),
-                Err(StoreError::NotConnected(reason)) => self.publisher.lost(reason.clone()),
-                Err(error) => self.publisher.lost(error.to_string()),
+                Err(StoreError::NotConnected(reason)) => {
+                    self.publisher.mark_disconnected(reason.clone())
+                }
+                Err(error) => self.publisher.mark_disconnected(error.to_string()),
             }
             if let Ok(members) = members {
                 self.round(&members, &mut next_peer).await;
@@ -307,7 +311,7 @@ impl Shared {
         let noted = self.with_disk(move |disk, _| {
             if let Some(before) = before {
                 let elapsed = (at - before.at).min(SYNC_GAP_MAX);
-                disk.in_touch(before.revision, elapsed.as_millis() as u64);
+                disk.record_majority_contact(before.revision, elapsed.as_millis() as u64);
             }
             Ok(disk.replica.revision())
         });

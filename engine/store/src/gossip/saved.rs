@@ -13,7 +13,7 @@ const HAS_METADATA: i64 = i64::MIN;
 
 /// The content of one frame (a checksummed record of the store's file), which is saved atomically.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(super) struct Saved {
+pub(super) struct SavedFrame {
     pub(super) entries: Vec<Arc<Entry>>,
     /// The frame's metadata; empty for frames in the first release's format.
     pub(super) metadata: Metadata,
@@ -32,15 +32,15 @@ pub(super) struct Metadata {
     pub(super) members: Option<Vec<(Arc<str>, i64)>>,
 }
 
-impl Saved {
+impl SavedFrame {
     pub(super) fn of(held: &[Held], metadata: Metadata) -> Self {
-        let is_new = held.iter().all(|one| one.age_ms == 0);
+        let is_new = held.iter().all(|held| held.age_ms == 0);
         let ages_ms = match is_new {
             true => Vec::new(),
-            false => held.iter().map(|one| one.age_ms).collect(),
+            false => held.iter().map(|held| held.age_ms).collect(),
         };
         Self {
-            entries: held.iter().map(|one| one.entry.clone()).collect(),
+            entries: held.iter().map(|held| held.entry.clone()).collect(),
             metadata: Metadata {
                 ages_ms,
                 ..metadata
@@ -60,13 +60,13 @@ impl Saved {
     }
 }
 
-impl Serialize for Saved {
+impl Serialize for SavedFrame {
     fn serialize<S: serde::Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
         (&self.entries, Some(HAS_METADATA), &self.metadata).serialize(serializer)
     }
 }
 
-impl<'de> Deserialize<'de> for Saved {
+impl<'de> Deserialize<'de> for SavedFrame {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
         deserializer.deserialize_tuple(3, Fields)
     }
@@ -75,13 +75,13 @@ impl<'de> Deserialize<'de> for Saved {
 struct Fields;
 
 impl<'de> Visitor<'de> for Fields {
-    type Value = Saved;
+    type Value = SavedFrame;
 
     fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str("entries, a timestamp and metadata")
     }
 
-    fn visit_seq<A: SeqAccess<'de>>(self, mut fields: A) -> Result<Saved, A::Error> {
+    fn visit_seq<A: SeqAccess<'de>>(self, mut fields: A) -> Result<SavedFrame, A::Error> {
         let missing = || serde::de::Error::custom("a frame is truncated");
         let entries = fields.next_element()?.ok_or_else(missing)?;
         let time: Option<i64> = fields.next_element()?.ok_or_else(missing)?;
@@ -89,13 +89,13 @@ impl<'de> Visitor<'de> for Fields {
             Some(HAS_METADATA) => fields.next_element()?.ok_or_else(missing)?,
             _ => Metadata::default(),
         };
-        Ok(Saved { entries, metadata })
+        Ok(SavedFrame { entries, metadata })
     }
 }
 
 #[cfg(test)]
 mod tests {
-    use super::super::super::log::{decode, encode};
+    use super::super::super::batch_file::{decode, encode};
     use super::*;
     use ringscrape_cluster::store::Version;
 
@@ -127,18 +127,18 @@ mod tests {
             members: Some(vec![("n".into(), -1)]),
             ..Metadata::default()
         };
-        let saved = Saved::of(std::slice::from_ref(&held), metadata);
+        let saved = SavedFrame::of(std::slice::from_ref(&held), metadata);
         let bytes = encode(&saved).unwrap();
-        assert_eq!(decode::<Saved>(&bytes), Ok(saved.clone()));
+        assert_eq!(decode::<SavedFrame>(&bytes), Ok(saved.clone()));
         assert_eq!(saved.into_held(), [held]);
         let first = encode(&(vec![entry()], Some(1_i64))).unwrap();
-        let read = decode::<Saved>(&first).unwrap();
+        let read = decode::<SavedFrame>(&first).unwrap();
         assert_eq!(
             (read.entries, read.metadata),
             (vec![entry()], Metadata::default())
         );
         for cut in 0..bytes.len() {
-            assert!(decode::<Saved>(&bytes[..cut]).is_err(), "cut at {cut}");
+            assert!(decode::<SavedFrame>(&bytes[..cut]).is_err(), "cut at {cut}");
         }
     }
 }

@@ -9,7 +9,7 @@
 //! While `pending` exists, no node writes, and no node publishes what it reads.
 
 use super::keys::RESERVED;
-use super::protocol::{Check, Failure, Listing, Operation, Retry, Versioned};
+use super::protocol::{Check, Failure, Listing, Operation, Retry, VersionedValue};
 use super::value::{self, Envelope};
 use super::{KvStore, unique_id};
 use crate::plan::{changes_nothing, plan};
@@ -32,7 +32,7 @@ const PENDING_POLLS_MAX: u32 = 40;
 
 /// One change of a large batch, as it is stored under a temporary key until the batch is applied.
 #[derive(Serialize, Deserialize)]
-struct Staged {
+struct StagedChange {
     name: String,
     /// `None` deletes the configuration.
     put: Option<Envelope>,
@@ -40,7 +40,7 @@ struct Staged {
 
 /// The value of the key `pending`, which names a batch that is committed but not yet applied.
 #[derive(Serialize, Deserialize)]
-struct Pending {
+struct PendingBatch {
     id: String,
     parts: usize,
 }
@@ -50,7 +50,8 @@ impl KvStore {
         let limits = self.server.limits();
         let mut total = 0;
         for change in changes {
-            let (name, bytes) = (change.name(), bytes_of(change));
+            let name = change.name();
+            let bytes = bytes_of(change);
             if name.starts_with(RESERVED) {
                 let reason = format!("{name}: names starting with {RESERVED} are reserved");
                 return Err(StoreError::Refused(reason));
@@ -113,7 +114,7 @@ impl KvStore {
                 return Ok(Applied { revision, outcomes });
             }
         }
-        Err(contended())
+        Err(contention_error())
     }
 
     /// The operation that updates the key named `changed`, which signals that the store was
@@ -182,10 +183,10 @@ impl KvStore {
                 }
             };
             let id = id.to_owned();
-            let pending = serde_json::to_vec(&Pending { id, parts }).unwrap_or_default();
+            let pending = serde_json::to_vec(&PendingBatch { id, parts }).unwrap_or_default();
             let checks = [
                 Check::At(keys.pending(), 0),
-                Check::At(keys.changed(), listing.changed),
+                Check::At(keys.changed(), listing.changed_revision),
                 Check::NoPutSince(revision),
             ];
             let put = [Operation::Put(keys.pending(), pending)];
@@ -195,7 +196,7 @@ impl KvStore {
             }
             staged = Some((outcomes, parts));
         }
-        Err(contended())
+        Err(contention_error())
     }
 
     /// Splits a batch into parts, writes each to a temporary key, and returns the number of parts.
@@ -217,7 +218,7 @@ impl KvStore {
                 parts.push(Vec::new());
             }
             if let Some(part) = parts.last_mut() {
-                part.push(Staged {
+                part.push(StagedChange {
                     name: change.name().to_string(),
                     put: envelope(change),
                 });
@@ -268,7 +269,7 @@ impl KvStore {
         self.finish().await.map(drop)
     }
 
-    async fn get(&self, key: String) -> Result<Option<Versioned>, Failure> {
+    async fn get(&self, key: String) -> Result<Option<VersionedValue>, Failure> {
         Ok(self.server.get(&[key]).await?.1.pop().flatten())
     }
 
@@ -282,7 +283,8 @@ impl KvStore {
         };
         let unreadable =
             |error| Failure::Refused(format!("a committed batch cannot be read: {error}"));
-        let Pending { id, parts } = serde_json::from_slice(&found.value).map_err(unreadable)?;
+        let PendingBatch { id, parts } =
+            serde_json::from_slice(&found.value).map_err(unreadable)?;
         let still_pending = [Check::At(keys.pending(), found.revision)];
         let commit = async |operations: &[Operation]| {
             self.server
@@ -307,11 +309,12 @@ impl KvStore {
                 }
                 return Ok(None);
             };
-            let part: Vec<Staged> = serde_json::from_slice(&part.value).map_err(unreadable)?;
+            let part: Vec<StagedChange> =
+                serde_json::from_slice(&part.value).map_err(unreadable)?;
             for chunk in part.chunks(self.server.limits().changes) {
                 let copies: Vec<_> = chunk
                     .iter()
-                    .map(|one| self.operation(&one.name, one.put.as_ref()))
+                    .map(|staged| self.operation(&staged.name, staged.put.as_ref()))
                     .collect();
                 if commit(&copies).await?.is_none() {
                     return Ok(None);
@@ -335,7 +338,7 @@ fn bytes_of(change: &Change) -> usize {
     change.name().len() + put + 64
 }
 
-fn contended() -> StoreError {
+fn contention_error() -> StoreError {
     let reason = "too many concurrent writes to the same configurations; try again";
     StoreError::NotConnected(reason.to_owned())
 }

@@ -70,9 +70,9 @@ impl Endpoint {
 
     pub(crate) async fn send(&self, request: Request) -> Result<Response, Failure> {
         self.client.send(request).await.map_err(|failure| {
-            let message = self.named(&explain::with_tls_names(&failure.message, TLS_KEYS));
+            let message = self.with_url(&explain::with_tls_names(&failure.message, TLS_KEYS));
             match failure.may_have_arrived {
-                true => Failure::Lost(message),
+                true => Failure::OutcomeUnknown(message),
                 false => Failure::Unreachable(message),
             }
         })
@@ -82,13 +82,13 @@ impl Endpoint {
         let mut body = Vec::new();
         match response.read(&mut body, BODY_BYTES_MAX).await {
             Ok(true) => Ok(body),
-            Ok(false) => Err(Failure::TooLarge(self.named("response over 1 GiB"))),
-            Err(error) => Err(Failure::Lost(self.named(&error))),
+            Ok(false) => Err(Failure::TooLarge(self.with_url("response over 1 GiB"))),
+            Err(error) => Err(Failure::OutcomeUnknown(self.with_url(&error))),
         }
     }
 
     /// Prefixes a message with the endpoint's URL.
-    pub(crate) fn named(&self, message: &str) -> String {
+    pub(crate) fn with_url(&self, message: &str) -> String {
         format!("{}: {message}", self.url)
     }
 }

@@ -26,7 +26,7 @@ pub(crate) trait Server: Send + Sync {
     fn list(&self) -> Reply<'_, Listing>;
 
     /// Reads some keys at one revision. Returns that revision and one item per key.
-    fn get<'a>(&'a self, keys: &'a [String]) -> Reply<'a, (u64, Vec<Option<Versioned>>)>;
+    fn get<'a>(&'a self, keys: &'a [String]) -> Reply<'a, (u64, Vec<Option<VersionedValue>>)>;
 
     /// Runs a transaction. Returns the revision of its writes, or `None` if a check failed.
     fn commit<'a>(
@@ -49,7 +49,7 @@ pub(crate) struct Limits {
     pub(crate) change_bytes: usize,
 }
 
-pub(crate) struct Versioned {
+pub(crate) struct VersionedValue {
     pub(crate) value: Vec<u8>,
     pub(crate) revision: u64,
 }
@@ -79,7 +79,7 @@ impl Retry {
     pub(crate) fn allows(self, failure: &Failure) -> bool {
         matches!(
             (failure, self),
-            (Failure::Unreachable(_), _) | (Failure::Lost(_), Self::Always)
+            (Failure::Unreachable(_), _) | (Failure::OutcomeUnknown(_), Self::Always)
         )
     }
 }
@@ -92,7 +92,7 @@ pub(crate) enum Failure {
     Unreachable(String),
     /// The request may have been executed.
     #[error("{0}")]
-    Lost(String),
+    OutcomeUnknown(String),
     #[error("the revision was compacted")]
     Compacted,
     /// The request or its response is over a limit.
@@ -110,7 +110,7 @@ impl Failure {
     /// Converts the failure of a write, where a lost response leaves the outcome unknown.
     pub(super) fn after_write(self) -> StoreError {
         match self {
-            Self::Lost(text) => StoreError::Unconfirmed(text),
+            Self::OutcomeUnknown(text) => StoreError::Unconfirmed(text),
             failure => failure.into(),
         }
     }
@@ -135,7 +135,7 @@ pub(crate) struct Listing {
     /// Whether a batch is committed but not yet copied to the keys of its configurations.
     pub(crate) is_pending: bool,
     /// The revision of the key `changed`, which is rewritten with every change.
-    pub(super) changed: u64,
+    pub(super) changed_revision: u64,
     /// The ids of the large batches that have temporary keys in the store.
     pub(crate) batches: BTreeSet<String>,
 }
@@ -150,7 +150,7 @@ impl Listing {
                     .insert(config.name.clone(), Arc::new(config));
             }
             Key::Pending => self.is_pending = true,
-            Key::Changed => self.changed = revision,
+            Key::Changed => self.changed_revision = revision,
             Key::Part(id) => drop(self.batches.insert(id.to_owned())),
             Key::Other => {}
         }
@@ -160,7 +160,7 @@ impl Listing {
         match key {
             Key::Config(name) => drop(self.configs.by_name.remove(name)),
             Key::Pending => self.is_pending = false,
-            Key::Changed => self.changed = 0,
+            Key::Changed => self.changed_revision = 0,
             Key::Part(id) => drop(self.batches.remove(id)),
             Key::Other => {}
         }
@@ -177,7 +177,8 @@ impl Observer {
     pub(crate) fn update(&self, listing: &Listing) {
         self.is_pending.store(listing.is_pending, Relaxed);
         if !listing.is_pending {
-            self.publisher.configs(Arc::new(listing.configs.clone()));
+            self.publisher
+                .publish_configs(Arc::new(listing.configs.clone()));
         }
     }
 
@@ -189,6 +190,6 @@ impl Observer {
 
     pub(crate) fn disconnected(&self, reason: String) {
         self.is_pending.store(false, Relaxed);
-        self.publisher.lost(reason);
+        self.publisher.mark_disconnected(reason);
     }
 }

@@ -41,25 +41,32 @@ fn any_group() -> impl Strategy<Value = Arc<TargetGroup>> {
 
 /// All that decides where, when and how each target is scraped.
 fn by_key(set: &TargetSet) -> BTreeMap<u64, String> {
-    let shown = |one: &CompactTarget| {
-        let (url, limit) = (one.url_parts(), one.scrape_config.rules.sample_limit);
+    let shown = |target: &CompactTarget| {
+        let url = target.url_parts();
+        let limit = target.scrape_config.rules.sample_limit;
         format!(
             "{:?}",
             (
-                &one.labels,
+                &target.labels,
                 url,
-                one.spot,
-                one.interval_ms,
-                one.histograms,
+                target.placement_key,
+                target.interval_ms,
+                target.histograms,
                 limit
             )
         )
     };
-    set.iter().map(|one| (one.key.0, shown(one))).collect()
+    set.iter()
+        .map(|target| (target.key.0, shown(target)))
+        .collect()
 }
 
 fn totals(set: &TargetSet) -> String {
-    let counts = (set.dropped_count(), set.failed_count(), set.merged());
+    let counts = (
+        set.dropped_count(),
+        set.failed_count(),
+        set.colocated_count(),
+    );
     format!(
         "{:?}",
         (counts, set.digest(), set.zones(), set.loopback().is_some())
@@ -75,7 +82,8 @@ proptest! {
             1..10,
         ),
     ) {
-        let (mut set, mut config) = (TargetSet::default(), job(""));
+        let mut set = TargetSet::default();
+let mut config = job("");
         for (text, identity, picks) in steps {
             config = JOBS.get(text).map_or(config, |text| job(text));
             let identity = if identity == 0 { Identity::UrlAndLabels } else { Identity::Labels };
@@ -89,8 +97,8 @@ proptest! {
             let mut fresh = TargetSet::default();
             fresh.update(&config, identity, &groups, 1);
             prop_assert_eq!(by_key(&set), by_key(&fresh));
-            let is_indexed = |one: &&Arc<CompactTarget>| {
-                Arc::ptr_eq(one, set.get(one.key.0).unwrap())
+            let is_indexed = |target: &&Arc<CompactTarget>| {
+                Arc::ptr_eq(target, set.get(target.key.0).unwrap())
             };
             prop_assert_eq!(set.iter().filter(is_indexed).count(), set.len());
             prop_assert!(set.list().iter().map(Arc::as_ptr).eq(set.iter().map(Arc::as_ptr)));
@@ -102,12 +110,12 @@ proptest! {
                 prop_assert!(was == is || changes.keys.contains(&key));
             }
             for target in before.iter().chain(set.iter()) {
-                let found = set.with_labels("j", &target.labels).map(|one| &one.labels);
-                let mut labels = set.iter().map(|one| &one.labels);
+                let found = set.with_labels("j", &target.labels).map(|compact_target| &compact_target.labels);
+                let mut labels = set.iter().map(|compact_target| &compact_target.labels);
                 prop_assert_eq!(found, labels.find(|labels| **labels == target.labels));
-                let place = target.spot.key;
-                let is_taken = set.iter().any(|one| one.spot.key == place);
-                prop_assert_eq!(set.has_place(place.0), is_taken);
+                let place = target.placement_key.key;
+                let is_taken = set.iter().any(|target| target.placement_key.key == place);
+                prop_assert_eq!(set.has_ring_position(place.0), is_taken);
             }
         }
     }
@@ -116,7 +124,8 @@ proptest! {
 #[test]
 fn of_duplicates_with_different_settings_the_first_counts() {
     let [slow, fast] = ["2m", "1m"].map(|time| group(&[("__scrape_interval__", time)], &["h:1"]));
-    let (mut set, config) = (TargetSet::default(), job(""));
+    let mut set = TargetSet::default();
+    let config = job("");
     let mut intervals = |groups: &[&Arc<TargetGroup>]| {
         let groups = Vec::from_iter(groups.iter().copied().cloned());
         set.update(&config, Identity::Labels, &groups, 1);
@@ -148,7 +157,8 @@ fn the_parts_of_a_url_are_the_same_whether_stored_or_implied() {
         ("__param_p", "a /b"),
         ("__unix_socket__", "/s"),
     ] {
-        let (config, groups) = (job(""), [group(&[labels], &addresses)]);
+        let config = job("");
+        let groups = [group(&[labels], &addresses)];
         let mut set = TargetSet::default();
         set.update(&config, Identity::UrlAndLabels, &groups, 1);
         for whole in crate::targets(&config, &groups).targets {
@@ -159,7 +169,7 @@ fn the_parts_of_a_url_are_the_same_whether_stored_or_implied() {
             assert_eq!(compact.is_loopback(), is_loopback);
         }
         let is_simple = !matches!(labels.1, "ftp" | "/s");
-        assert_eq!(set.iter().any(|one| one.url.is_blank()), is_simple);
+        assert_eq!(set.iter().any(|target| target.url.is_blank()), is_simple);
     }
 }
 
@@ -227,7 +237,8 @@ fn an_object_gives_the_target_of_its_labels_whichever_the_rules_read() {
         &format!("{{source_labels: [{long}], target_label: a}}"),
     ] {
         let targets_of = |group: Arc<TargetGroup>| {
-            let (mut set, text) = (TargetSet::default(), format!("  relabel_configs: [{rule}]"));
+            let mut set = TargetSet::default();
+            let text = format!("  relabel_configs: [{rule}]");
             set.update(&job(&text), Identity::Labels, &[group], 1);
             by_key(&set)
         };
@@ -239,8 +250,9 @@ fn an_object_gives_the_target_of_its_labels_whichever_the_rules_read() {
 
 #[test]
 fn only_what_has_changed_is_relabelled_and_reported() {
-    const COUNT: usize = IN_PLACE_MAX + 1;
-    let (mut set, mut list) = (TargetSet::default(), ObjectList::default());
+    const COUNT: usize = IN_PLACE_CHANGES_MAX + 1;
+    let mut set = TargetSet::default();
+    let mut list = ObjectList::default();
     let addresses = Vec::from_iter((0..COUNT).map(|n| format!("l{n}:1")));
     let addresses = Vec::from_iter(addresses.iter().map(String::as_str));
     let mut update = |text: &str, list: &ObjectList, addresses: &[&str]| {
@@ -271,23 +283,27 @@ fn only_what_has_changed_is_relabelled_and_reported() {
 
 #[test]
 fn a_snapshot_stays_as_it_is_and_makes_no_update_copy_the_index() {
-    let (mut set, config) = (TargetSet::default(), job(""));
+    let mut set = TargetSet::default();
+    let config = job("");
     set.update(
         &config,
         Identity::Labels,
         &[group(&[], &["a", "a", "b"])],
         1,
     );
-    let (list, index) = (set.list(), Arc::as_ptr(&set.index));
+    let list = set.list();
+    let index = Arc::as_ptr(&set.index);
     set.update(&config, Identity::Labels, &[group(&[], &["c"])], 1);
     assert_eq!(Arc::as_ptr(&set.index), index);
-    let names = Vec::from_iter(list.iter().map(|one| one.labels.get("instance")));
+    let names = Vec::from_iter(list.iter().map(|target| target.labels.get("instance")));
     assert_eq!((list.len(), names), (2, vec!["b", "a"]));
 }
 
 #[test]
 fn equal_settings_are_stored_once_whenever_their_targets_come() {
-    let (mut set, config, mut groups) = (TargetSet::default(), job(""), Vec::new());
+    let mut set = TargetSet::default();
+    let config = job("");
+    let mut groups = Vec::new();
     for n in 0..10 {
         groups.push(group(
             &[("__zone__", ["x", "y"][n % 2])],
@@ -295,7 +311,9 @@ fn equal_settings_are_stored_once_whenever_their_targets_come() {
         ));
         set.update(&config, Identity::Labels, &groups, 1);
     }
-    let settings = set.iter().map(|one| std::ptr::from_ref(&one.interval_ms));
+    let settings = set
+        .iter()
+        .map(|target| std::ptr::from_ref(&target.interval_ms));
     assert_eq!(AHashSet::from_iter(settings).len(), 2);
 }
 
@@ -312,7 +330,7 @@ proptest! {
         (1..300).for_each(|n| list.push(Arc::new(Pod(n))));
         gone.iter().for_each(|key| list.remove_sorted(*key, &key_of));
         let left = Vec::from_iter((1..300).filter(|key| !gone.contains(key)));
-        prop_assert_eq!(&Vec::from_iter(list.iter().map(|one| key_of(&**one))), &left);
+        prop_assert_eq!(&Vec::from_iter(list.iter().map(|object| key_of(&**object))), &left);
         prop_assert_eq!(list.target_count(), left.len());
         prop_assert!(list.chunks.len() <= left.len() / 32 + 1);
     }

@@ -41,7 +41,7 @@ pub(super) enum End {
     Unwritten(Ms),
     /// Its node was killed, and the disk was lost.
     DiskLost,
-    /// Its node stopped and warned that no peer had taken the log, and the disk was thrown away.
+    /// Its node stopped and warned that no peer had taken the WAL, and the disk was thrown away.
     NotAdopted,
 }
 
@@ -76,11 +76,11 @@ pub(super) struct Books {
     pub(super) counters: [Counters; 2],
     /// The last scrapes that were handed over, by key and timestamp.
     pub(super) handed: BTreeMap<(u64, Ms), Last>,
-    /// The samples that the logs have counted as deleted for their age.
+    /// The samples that the WALs have counted as deleted for their age.
     pub(super) expired: u64,
     /// The faults that have taken a disk out of reach, each with the records that it had then.
     pub(super) absences: Vec<(Fault, BTreeSet<RecordId>)>,
-    /// The handovers that have parcels for aggregation.
+    /// The handovers that have snapshots for aggregation.
     pub(super) handovers: Vec<Arc<Scrape>>,
     /// When each process learned that its cluster has owners, by its node and its start.
     pub(super) starts: BTreeMap<(NodeId, Ms), Ms>,
@@ -92,10 +92,10 @@ pub(super) struct Books {
     /// their targets.
     pub(super) inputs_lost: Vec<(NodeId, Ms)>,
     /// When a node with a new disk gave up looking for peers, because none was running.
-    pub(super) founded_anew_ms: Option<Ms>,
+    pub(super) bootstrapped_again_ms: Option<Ms>,
     /// The nodes that have stopped as planned, and when.
     pub(super) stops: Vec<(NodeId, Ms)>,
-    /// The logs that a peer has adopted, and that their nodes have not given up yet.
+    /// The WALs that a peer has adopted, and that their nodes have not given up yet.
     pub(super) moving: BTreeMap<(NodeId, Option<String>), Contents>,
     /// Those that both nodes send, and why.
     pub(super) sent_twice: Vec<(Limit, Contents)>,
@@ -103,7 +103,7 @@ pub(super) struct Books {
     pub(super) ends_on_full_disk_ms: Vec<Ms>,
 }
 
-/// What a log holds.
+/// What a WAL holds.
 #[derive(Debug)]
 pub(super) struct Contents {
     pub(super) records: Vec<RecordId>,
@@ -120,7 +120,7 @@ pub(super) struct Account {
     pub(super) limits: Vec<(Limit, Ms)>,
 }
 
-/// The sums of the product's own counters of samples, over all logs that have been closed.
+/// The sums of the product's own counters of samples, over all WALs that have been closed.
 #[derive(Debug, Default, Clone, Copy)]
 pub(super) struct Counters {
     pub(super) sent: u64,
@@ -152,15 +152,16 @@ impl Books {
         self.accounts[target.instance].limits.push((limit, at_ms));
     }
 
-    /// Notes that a node keeps the logs which its peers have just adopted.
-    pub(super) fn keep_moving_logs(&mut self, id: NodeId, cause: Limit) {
+    /// Notes that a node keeps the WALs which its peers have just adopted.
+    pub(super) fn keep_moving_wals(&mut self, id: NodeId, cause: Limit) {
         let logs = self.moving.extract_if(.., |(node, _), _| *node == id);
         self.sent_twice
             .extend(logs.map(|(_, contents)| (cause, contents)));
     }
 
-    pub(super) fn samples_of(&self, log: &Contents) -> impl Iterator<Item = Sample> {
-        let (records, pushes) = (log.records.iter(), log.pushes.iter());
+    pub(super) fn samples_of(&self, wal: &Contents) -> impl Iterator<Item = Sample> {
+        let records = wal.records.iter();
+        let pushes = wal.pushes.iter();
         let scraped = records.flat_map(|id| self.records[*id].all_samples(*id));
         scraped.chain(pushes.flat_map(|index| self.pushes[*index].samples()))
     }

@@ -11,15 +11,15 @@ use crate::network::NodeId;
 use ringscrape_assignment::Ending;
 use ringscrape_cluster::member::{HeavyTarget, JobVersion};
 use ringscrape_cluster::state::DesiredState;
-use ringscrape_custody::Assigned;
+use ringscrape_custody::AssignedTarget;
 
 impl Drill {
     /// Calls into a node's shard.
     pub(super) fn on_shard(&mut self, id: NodeId, action: impl FnOnce(&mut Shard, &mut Io<'_>)) {
         let are_targets_up = self.fault(Kind::Unreachable, id).is_none();
         let node = &mut self.nodes[id];
-        let (Some(log), Some(folder)) =
-            (node.logs.get_mut(&None), node.volume.folders.get_mut(&None))
+        let (Some(wal), Some(folder)) =
+            (node.wals.get_mut(&None), node.volume.folders.get_mut(&None))
         else {
             return;
         };
@@ -27,7 +27,7 @@ impl Drill {
             node: id,
             now_ms: self.now_ms,
             are_targets_up,
-            log,
+            wal,
             logged: &mut folder.records,
             books: &mut self.books,
         };
@@ -55,19 +55,20 @@ impl Drill {
     }
 
     fn apply_timeline(&mut self, id: NodeId) {
-        let (now_ms, node) = (self.now_ms, &mut self.nodes[id]);
+        let now_ms = self.now_ms;
+        let node = &mut self.nodes[id];
         let timeline = node.state.timeline().clone();
         node.apply_ms = timeline.next_change_ms(now_ms).unwrap_or(Ms::MAX);
         let before = std::mem::replace(&mut node.applied, timeline.clone());
         let mut change = Change::default();
         for job in &mut node.jobs {
-            job.reconcile((&timeline, Some(&before)), now_ms, &mut change);
+            job.reconcile(&timeline, Some(&before), now_ms, &mut change);
         }
-        self.on_custody(id, |it, now| it.set_timeline(timeline, now));
+        self.on_custody(id, |custody, now| custody.set_timeline(timeline, now));
         self.assign(id, change, false);
     }
 
-    /// Targets `are_new` if discovery has found them after its first answer.
+    /// Targets `are_new` if discovery has found them after its first response.
     fn assign(&mut self, id: NodeId, change: Change, are_new: bool) {
         self.tell_takeovers(id);
         for (key, series) in &change.removed {
@@ -82,26 +83,34 @@ impl Drill {
         let removed = change
             .removed
             .iter()
-            .map(|(key, it)| (*key, *it == Ending::Stale));
-        let added = change.added.iter().map(|(target, own)| Assigned {
+            .map(|(key, ending)| (*key, *ending == Ending::Stale));
+        let added = change.added.iter().map(|(target, slots)| AssignedTarget {
             key: target.key,
             job: job_id(target.job()),
             placement: target.placement(),
-            from_ms: own.from_ms,
+            from_ms: slots.from_ms,
             slots: target.slots(),
-            is_ending: own.until.is_some(),
-            is_after_crash: own.after_crash,
+            is_ending: slots.until.is_some(),
+            is_after_crash: slots.after_crash,
         });
-        self.on_custody(id, |it, now| it.assign(removed, added, false, now));
-        let (custody, now) = (&self.nodes[id].custody, now(self.now_ms));
-        let added = Vec::from_iter(change.added.into_iter().map(|(it, own)| {
+        self.on_custody(id, |custody, now| {
+            custody.assign(removed, added, false, now)
+        });
+        let custody = &self.nodes[id].custody;
+        let now = now(self.now_ms);
+        let added = Vec::from_iter(change.added.into_iter().map(|(target, slots)| {
             let is_new =
-                are_new && !custody.had_other_owner(job_id(it.job()), &it.placement(), now);
-            (it, (own, is_new))
+                are_new && !custody.had_other_owner(job_id(target.job()), &target.placement(), now);
+            (target, (slots, is_new))
         }));
         self.on_shard(id, |shard, io| {
-            (change.removed.into_iter()).for_each(|(key, series)| shard.remove(key, series, io));
-            (added.into_iter()).for_each(|(target, own)| shard.assign(target, own, io));
+            change
+                .removed
+                .into_iter()
+                .for_each(|(key, series)| shard.remove(key, series, io));
+            added
+                .into_iter()
+                .for_each(|(target, ownership)| shard.assign(target, ownership, io));
         });
     }
 
@@ -109,7 +118,7 @@ impl Drill {
     fn discover(&mut self, id: NodeId) {
         self.nodes[id].discover_ms = self.now_ms + self.random.between(200, 1_000) as Ms;
         for job in 0..JOBS {
-            let fault = |kind| self.fault(kind, id).filter(|one| one.affects_job(job));
+            let fault = |kind| self.fault(kind, id).filter(|fault| fault.affects_job(job));
             let list = match (fault(Kind::DiscoveryEmpty), fault(Kind::DiscoveryLate)) {
                 (_, Some(late)) if late.reports_errors() => continue,
                 (Some(_), _) => EMPTY,
@@ -129,9 +138,9 @@ impl Drill {
                 targets.len(),
             );
             let update = (job_id(job), (job, targets));
-            if let Some(update) = node
-                .checks
-                .admit(update, counts, now(self.now_ms).monotonic_ms)
+            if let Some(update) =
+                node.checks
+                    .admit_update(update, counts, now(self.now_ms).monotonic_ms)
             {
                 self.apply_targets(id, update);
             }
@@ -143,15 +152,16 @@ impl Drill {
             id,
             format_args!("finds {} targets of job {job}", targets.len()),
         );
-        let are_new = self.nodes[id].jobs[job].has_answered;
+        let are_new = self.nodes[id].jobs[job].has_responded;
         self.nodes[id].jobs[job].find(targets);
         self.reconcile(id, job, are_new);
     }
 
     /// Brings the shard in line with a job's targets.
     pub(super) fn reconcile(&mut self, id: NodeId, job: usize, are_new: bool) {
-        let (node, mut change) = (&mut self.nodes[id], Change::default());
-        node.jobs[job].reconcile((&node.applied, None), self.now_ms, &mut change);
+        let node = &mut self.nodes[id];
+        let mut change = Change::default();
+        node.jobs[job].reconcile(&node.applied, None, self.now_ms, &mut change);
         self.assign(id, change, are_new);
     }
 
@@ -165,12 +175,14 @@ impl Drill {
         let node = &mut self.nodes[id];
         let silent = || {
             (0..JOBS)
-                .filter(|job| !node.jobs[*job].has_answered)
+                .filter(|job| !node.jobs[*job].has_responded)
                 .map(job_id)
         };
         let has_given_up = || node.checks.has_given_up(silent());
-        let have_answered = |_| silent().next().is_none();
-        let may_join = (node.run).may_join(true, have_answered, has_given_up, now(self.now_ms));
+        let have_responded = |_| silent().next().is_none();
+        let may_join = node
+            .run
+            .may_join(true, have_responded, has_given_up, now(self.now_ms));
         let is_willing = may_join && node.phase == Phase::Running;
         let versions = (0..JOBS).map(|job| JobVersion {
             job: job_id(job),
@@ -184,9 +196,11 @@ impl Drill {
             heavy: None,
         };
         if node.proposed.as_ref() != Some(&desired) {
-            let (is_active, jobs) = (desired.is_active, desired.jobs.len());
+            let is_active = desired.is_active;
+            let jobs = desired.jobs.len();
             node.state.set_desired(desired.clone(), now(self.now_ms));
-            (node.proposed, node.has_news) = (Some(desired), true);
+            node.proposed = Some(desired);
+            node.has_news = true;
             self.note(
                 id,
                 format_args!("desires active={is_active} with {jobs} jobs"),
@@ -196,18 +210,19 @@ impl Drill {
 
     /// Counts the slots that a node has missed between a crash and its return.
     fn count_gap(&mut self, id: NodeId) {
-        let (now_ms, node) = (self.now_ms, &mut self.nodes[id]);
+        let now_ms = self.now_ms;
+        let node = &mut self.nodes[id];
         if let Some(from_ms) = node.run.set_ready(node.is_ready(now_ms)) {
             let assigned = node.jobs.iter().flat_map(|job| job.sent.values());
-            let begun = assigned.filter(|(_, own)| own.from_ms <= now_ms);
+            let begun = assigned.filter(|(_, slots)| slots.from_ms <= now_ms);
             node.resumed = begun.map(|(target, _)| (target.key, *target)).collect();
             let counts = node.resumed.iter().map(|(key, target)| {
                 let count = target.slots().number_at(now_ms) - target.slots().number_at(from_ms);
                 (*key, count.max(0).unsigned_abs())
             });
-            node.custody.note_gap(counts.collect(), now(now_ms));
+            node.custody.set_missed_slots(counts.collect(), now(now_ms));
         }
-        for (key, count) in node.custody.take_gap(now(now_ms)) {
+        for (key, count) in node.custody.take_missed_slots(now(now_ms)) {
             self.books.count_missed(&node.resumed[&key], count as i64);
         }
     }

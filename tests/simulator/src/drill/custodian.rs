@@ -1,5 +1,5 @@
-//! Runs each node's real `Custody`: carries out its effects on the logs, the disk and the peers.
-//! The shards and a working disk answer at once. Messages about targets take less than a step, and
+//! Runs each node's real `Custody`: carries out its effects on the WALs, the disk and the peers.
+//! The shards and a working disk respond at once. Messages about targets take less than a step, and
 //! the others longer.
 
 use super::limits::Limit;
@@ -9,19 +9,19 @@ use super::{Drill, Ms, SECOND, STEP_MS, now};
 use crate::network::NodeId;
 use ringscrape_cluster::Now;
 use ringscrape_custody::{
-    Arrival, Custody, Effect, LogId, Member, Note, Notice, Passage, Question, Reply, SavedFences,
-    ShardQuestion, Ticket, handover_id,
+    Custody, Effect, HandoverKind, IncomingHandover, LogEvent, Member, PeerRequest, Reply,
+    SavedFences, ShardRequest, StopNotice, Ticket, WalId, handover_id,
 };
 use ringscrape_wal::handover;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-const ANSWER_TIMEOUT_MS: Ms = 5 * SECOND;
+const RESPONSE_TIMEOUT_MS: Ms = 5 * SECOND;
 /// The same for a watch, once the peer has it.
 const WATCH_TIMEOUT_MS: Ms = 15 * SECOND;
 /// The same for connecting to a host that swallows connections.
 const CONNECT_TIMEOUT_MS: Ms = 2 * SECOND;
-/// The same for questions about targets.
+/// The same for requests about targets.
 const BRIEF_TIMEOUT_MS: Ms = 2 * SECOND;
 
 /// What a request costs each end, and by what factor that grows on a throttled node.
@@ -33,36 +33,36 @@ const THROTTLING: i64 = 30;
 pub(super) struct Errands {
     /// Each with the time at which it arrives.
     inbox: Vec<(Ms, Input)>,
-    /// The questions to peers, each with the time at which it fails, and the reply then.
+    /// The requests to peers, each with the time at which it fails, and the reply then.
     asked: BTreeMap<Ticket, (Ms, Reply)>,
-    /// The questions of peers, each with who asked it under which ticket.
+    /// The requests of peers, each with who asked it under which ticket.
     askers: BTreeMap<Ticket, (Process, Ticket)>,
     /// For the story: what each fence was last said to wait for.
     told: BTreeMap<u64, Arc<[String]>>,
 }
 
 enum Input {
-    Question(Option<(Process, Ticket)>, Question),
-    Arrival((Process, Ticket), Arrival),
+    Request(Option<(Process, Ticket)>, PeerRequest),
+    Arrival((Process, Ticket), IncomingHandover),
     Lend((Process, Ticket), Vec<(u64, String)>),
     Settle,
     /// A hung disk gets to this effect.
     Retry(Effect),
-    Answer(Ticket, Reply),
+    Response(Ticket, Reply),
     /// The outcome of another effect.
     Reply(Ticket, Reply),
     /// The node's notice reaches these peers.
-    Told(Ticket, Vec<String>, Notice),
-    /// The last part of a log reaches a peer, which is to have it under this id.
-    Copied(Ticket, (LogId, SavedFences), Process, String),
+    Told(Ticket, Vec<String>, StopNotice),
+    /// The last part of a WAL reaches a peer, which is to have it under this id.
+    Copied(Ticket, (WalId, SavedFences), Process, String),
 }
 
-fn arrival(sender: &str, passage: Passage, bytes: &[u8]) -> Arrival {
+fn arrival(sender: &str, passage: HandoverKind, bytes: &[u8]) -> IncomingHandover {
     let scrapes = handover::decode(bytes).expect("a handover is damaged");
-    Arrival {
+    IncomingHandover {
         sender: sender.to_owned(),
         id: handover_id(bytes),
-        passage,
+        kind: passage,
         scrapes: scrapes.into_iter().map(Arc::new).collect(),
     }
 }
@@ -82,8 +82,11 @@ impl Drill {
     /// Gives a node's `Custody` the time and the messages that have arrived.
     pub(super) fn tend_custody(&mut self, id: NodeId) {
         self.take_inputs(id);
-        let (now_ms, asked) = (self.now_ms, &mut self.nodes[id].errands.asked);
-        for (ticket, (_, reply)) in Vec::from_iter(asked.extract_if(.., |_, it| it.0 <= now_ms)) {
+        let now_ms = self.now_ms;
+        let asked = &mut self.nodes[id].errands.asked;
+        for (ticket, (_, reply)) in
+            Vec::from_iter(asked.extract_if(.., |_, pending| pending.0 <= now_ms))
+        {
             self.reply(id, ticket, reply);
         }
         let due_ms = self.nodes[id].custody.due_ms();
@@ -99,26 +102,33 @@ impl Drill {
 
     /// Returns whether there were any.
     fn take_inputs(&mut self, id: NodeId) -> bool {
-        let (now_ms, errands) = (self.now_ms, &mut self.nodes[id].errands);
+        let now_ms = self.now_ms;
+        let errands = &mut self.nodes[id].errands;
         let arrived = Vec::from_iter(errands.inbox.extract_if(.., |(at_ms, _)| *at_ms <= now_ms));
         let has_any = !arrived.is_empty();
-        (arrived.into_iter()).for_each(|(_, input)| self.take_input(id, input));
+        arrived
+            .into_iter()
+            .for_each(|(_, input)| self.take_input(id, input));
         has_any
     }
 
-    /// Sends a request of node `id`, which gets the reply `failure` unless `peer` answers in time.
+    /// Sends a request of node `id`, which gets the reply `failure` unless `peer` responds in time.
     fn ask(&mut self, id: NodeId, peer: &str, (ticket, failure): (Ticket, Reply), input: Input) {
         let until_ms = self.now_ms
             + match input {
                 Input::Lend(..) => BRIEF_TIMEOUT_MS,
-                _ => ANSWER_TIMEOUT_MS,
+                _ => RESPONSE_TIMEOUT_MS,
             };
-        (self.nodes[id].errands.asked).insert(ticket, (until_ms, failure));
+        self.nodes[id]
+            .errands
+            .asked
+            .insert(ticket, (until_ms, failure));
         // A node knows no addresses before it has joined.
         let reached = self
             .reached(id, peer)
             .filter(|_| self.nodes[id].state.digest() != 0);
-        let (busy_ms, host) = (self.charge(id, reached), id_of(peer));
+        let busy_ms = self.charge(id, reached);
+        let host = id_of(peer);
         match reached {
             Some(peer) => self.deliver_after(self.nodes[peer].process(), input, busy_ms),
             None if self.nodes[host].is_host_gone || self.is_cut(id, host) => {
@@ -133,7 +143,8 @@ impl Drill {
     /// it waits for their CPUs.
     pub(super) fn charge(&mut self, id: NodeId, peer: Option<NodeId>) -> Ms {
         self.requests[id] += 1;
-        let (now_us, mut busy_us) = (self.now_ms * 1_000, 0);
+        let now_us = self.now_ms * 1_000;
+        let mut busy_us = 0;
         for end in [id].into_iter().chain(peer) {
             let factor = self.fault(Kind::Throttled, end).map_or(1, |_| THROTTLING);
             let until_us = &mut self.nodes[end].busy_until_us;
@@ -143,15 +154,15 @@ impl Drill {
         busy_us / 1_000 / STEP_MS * STEP_MS
     }
 
-    fn refuse(&mut self, (asker, ticket): (Process, Ticket)) {
-        self.deliver(asker, Input::Answer(ticket, Reply::Failed));
+    fn refuse(&mut self, (requester, ticket): (Process, Ticket)) {
+        self.deliver(requester, Input::Response(ticket, Reply::Failed));
     }
 
     /// Resets the streams on which peers wait for a process that has ended.
     pub(super) fn reset_streams(&mut self, id: NodeId) {
-        for asker in std::mem::take(&mut self.nodes[id].errands.askers).into_values() {
-            if !self.nodes[id].is_host_gone && !self.is_cut(id, asker.0.0) {
-                self.refuse(asker);
+        for requester in std::mem::take(&mut self.nodes[id].errands.askers).into_values() {
+            if !self.nodes[id].is_host_gone && !self.is_cut(id, requester.0.0) {
+                self.refuse(requester);
             }
         }
     }
@@ -166,12 +177,13 @@ impl Drill {
 
     fn deliver_after(&mut self, to: Process, input: Input, busy_ms: Ms) {
         let delay_ms = match input {
-            Input::Answer(..) if self.loses_answer(to.0) => return,
+            Input::Response(..) if self.loses_response(to.0) => return,
             Input::Arrival(..) | Input::Lend(..) | Input::Settle => 0,
-            Input::Answer(_, Reply::Done | Reply::Lent(_)) => 0,
+            Input::Response(_, Reply::Done | Reply::LentTargets(_)) => 0,
             _ => self.delay_ms(),
         };
-        let (at_ms, node) = (self.now_ms + busy_ms + delay_ms, &mut self.nodes[to.0]);
+        let at_ms = self.now_ms + busy_ms + delay_ms;
+        let node = &mut self.nodes[to.0];
         if node.process() == to {
             node.errands.inbox.push((at_ms, input));
         }
@@ -181,28 +193,31 @@ impl Drill {
         let node = &mut self.nodes[id];
         match input {
             // These need the control loop.
-            Input::Arrival(asker, _) | Input::Lend(asker, _) if !node.is_serving() => {
-                self.refuse(asker)
+            Input::Arrival(requester, _) | Input::Lend(requester, _) if !node.is_serving() => {
+                self.refuse(requester)
             }
             Input::Settle if !node.is_serving() => {}
             Input::Settle => self.settle(id),
-            Input::Arrival(asker, arrival) => {
+            Input::Arrival(requester, arrival) => {
                 let tickets = self.take_over(id, arrival).into_iter();
-                (self.nodes[id].errands.askers).extend(tickets.map(|ticket| (ticket, asker)));
+                self.nodes[id]
+                    .errands
+                    .askers
+                    .extend(tickets.map(|ticket| (ticket, requester)));
                 self.carry_out(id);
             }
-            Input::Lend((asker, ticket), targets) => self.deliver(
-                asker,
-                Input::Answer(ticket, Reply::Lent(self.lend(id, targets))),
+            Input::Lend((requester, ticket), targets) => self.deliver(
+                requester,
+                Input::Response(ticket, Reply::LentTargets(self.lend(id, targets))),
             ),
             Input::Retry(effect) => {
                 if let Some((ticket, reply)) = self.begin(id, effect) {
                     self.reply(id, ticket, reply);
                 }
             }
-            Input::Question(asker, question) => {
-                if let (Some((asker, ticket)), Question::Watch(_)) = (asker, &question) {
-                    let errands = &mut self.nodes[asker.0].errands;
+            Input::Request(requester, request) => {
+                if let (Some((requester, ticket)), PeerRequest::Watch(_)) = (requester, &request) {
+                    let errands = &mut self.nodes[requester.0].errands;
                     let until_ms = self.now_ms + WATCH_TIMEOUT_MS;
                     errands
                         .asked
@@ -210,11 +225,13 @@ impl Drill {
                         .and_modify(|asked| asked.0 = until_ms);
                 }
                 let node = &mut self.nodes[id];
-                let ticket = node.custody.answer(question, now(self.now_ms));
-                (node.errands.askers).extend(asker.map(|asker| (ticket, asker)));
+                let ticket = node.custody.respond(request, now(self.now_ms));
+                node.errands
+                    .askers
+                    .extend(requester.map(|requester| (ticket, requester)));
                 self.carry_out(id);
             }
-            Input::Answer(ticket, reply) => match (node.errands.asked.remove(&ticket), reply) {
+            Input::Response(ticket, reply) => match (node.errands.asked.remove(&ticket), reply) {
                 (Some((_, reply)), Reply::Failed) | (Some(_), reply) => {
                     self.reply(id, ticket, reply)
                 }
@@ -222,9 +239,9 @@ impl Drill {
             },
             Input::Reply(ticket, reply) => self.reply(id, ticket, reply),
             Input::Told(ticket, peers, notice) => self.tell(id, ticket, peers, &notice),
-            Input::Copied(ticket, (log, fences), peer, new_id) => {
+            Input::Copied(ticket, (wal, fences), peer, new_id) => {
                 let reply = match self.nodes[peer.0].process() == peer {
-                    true => self.commit_log((id, &log, fences), (peer.0, new_id)),
+                    true => self.commit_wal(id, &wal, fences, peer.0, new_id),
                     false => Reply::Failed,
                 };
                 self.deliver(self.nodes[id].process(), Input::Reply(ticket, reply));
@@ -233,24 +250,25 @@ impl Drill {
     }
 
     /// A paused peer hears the notice later, but does not confirm it in time.
-    fn tell(&mut self, id: NodeId, ticket: Ticket, peers: Vec<String>, notice: &Notice) {
-        let (mut told, mut over_ms) = (BTreeSet::new(), self.now_ms + self.delay_ms());
+    fn tell(&mut self, id: NodeId, ticket: Ticket, peers: Vec<String>, notice: &StopNotice) {
+        let mut told = BTreeSet::new();
+        let mut over_ms = self.now_ms + self.delay_ms();
         for peer_name in peers {
             let peer = self.reached(id, &peer_name);
             over_ms = over_ms.max(self.now_ms + self.charge(id, peer));
             let Some(peer) = peer else {
                 continue;
             };
-            let hear = Input::Question(None, Question::Hear(notice.clone()));
+            let hear = Input::Request(None, PeerRequest::Notify(notice.clone()));
             if self.nodes[peer].is_up() {
                 self.take_input(peer, hear);
                 told.insert(peer_name);
             } else if self.nodes[peer].paused_ms.is_some() {
                 self.deliver(self.nodes[peer].process(), hear);
-                over_ms = self.now_ms + ANSWER_TIMEOUT_MS;
+                over_ms = self.now_ms + RESPONSE_TIMEOUT_MS;
             }
         }
-        let reply = Input::Reply(ticket, Reply::Told(told));
+        let reply = Input::Reply(ticket, Reply::NoticeConfirmed(told));
         self.nodes[id].errands.inbox.push((over_ms, reply));
     }
 
@@ -258,9 +276,15 @@ impl Drill {
         let mut effects = self.nodes[id].custody.take_effects();
         while !effects.is_empty() {
             // All effects so far come before those that follow from their replies.
-            let replies = Vec::from_iter(effects.into_iter().filter_map(|it| self.begin(id, it)));
+            let replies = Vec::from_iter(
+                effects
+                    .into_iter()
+                    .filter_map(|effect| self.begin(id, effect)),
+            );
             for (ticket, reply) in replies {
-                (self.nodes[id].custody).reply(ticket, reply, now(self.now_ms));
+                self.nodes[id]
+                    .custody
+                    .reply(ticket, reply, now(self.now_ms));
             }
             effects = self.nodes[id].custody.take_effects();
         }
@@ -270,46 +294,49 @@ impl Drill {
     fn begin(&mut self, id: NodeId, effect: Effect) -> Option<(Ticket, Reply)> {
         self.tell_story(id, &effect);
         let hang = self.fault(Kind::HungDisk, id);
-        let (is_full, node) = (self.is_disk_full(id), &mut self.nodes[id]);
+        let is_full = self.is_disk_full(id);
+        let node = &mut self.nodes[id];
         let me = node.process();
         match effect {
-            Effect::AskShards(ticket, log, question) => {
-                let is_here = |key| log.is_none() && node.shard.is_scraped_here(key, self.now_ms);
-                let open = node.logs.get_mut(&log);
-                let reply = open.and_then(|open| open.answer(&question, &is_here, self.now_ms));
+            Effect::AskShards(ticket, wal, request) => {
+                let is_here = |key| wal.is_none() && node.shard.is_scraped_here(key, self.now_ms);
+                let open = node.wals.get_mut(&wal);
+                let reply = open.and_then(|open| open.respond(&request, &is_here, self.now_ms));
                 return Some((ticket, reply.unwrap_or(Reply::Failed)));
             }
-            Effect::Release(log, fence, opening) => {
-                (node.logs.get_mut(&log)?).release(fence, &opening.lacking(), self.now_ms)
+            Effect::OpenFence(wal, fence, opening) => {
+                node.wals
+                    .get_mut(&wal)?
+                    .release(fence, &opening.unacknowledged(), self.now_ms)
             }
-            Effect::AskPeer(ticket, peer, question) => {
-                let input = Input::Question(Some((me, ticket)), question);
+            Effect::AskPeer(ticket, peer, request) => {
+                let input = Input::Request(Some((me, ticket)), request);
                 self.ask(id, &peer, (ticket, Reply::Failed), input);
             }
-            Effect::Withdraw(ticket) => {
+            Effect::CancelRequest(ticket) => {
                 return node
                     .errands
                     .asked
                     .remove(&ticket)
                     .map(|(_, reply)| (ticket, reply));
             }
-            Effect::TellShards(..)
-            | Effect::Deliver(..)
-            | Effect::Borrow(..)
+            Effect::NotifyShards(..)
+            | Effect::SendHandover(..)
+            | Effect::BorrowTargets(..)
             | Effect::AskOwners(..)
-            | Effect::Settle => self.begin_for_targets(id, effect),
+            | Effect::ResolveUnclaimed => self.begin_for_targets(id, effect),
             Effect::SaveFences(..) | Effect::SaveMoves(..) if let Some(hang) = hang => {
                 node.errands.inbox.push((hang.to_ms, Input::Retry(effect)))
             }
-            Effect::Tell(ticket, peers, notice) => {
+            Effect::BroadcastNotice(ticket, peers, notice) => {
                 self.deliver(me, Input::Told(ticket, peers, notice))
             }
             Effect::ListMembers(ticket) => return Some((ticket, Reply::Members(self.members(id)))),
             Effect::SaveFences(ticket, ..) | Effect::SaveMoves(ticket, _) if is_full => {
                 return Some((ticket, Reply::Failed));
             }
-            Effect::SaveFences(ticket, log, fences) => {
-                if let Some(folder) = node.volume.folders.get_mut(&log) {
+            Effect::SaveFences(ticket, wal, fences) => {
+                if let Some(folder) = node.volume.folders.get_mut(&wal) {
                     folder.fences = fences;
                 }
                 return Some((ticket, Reply::Done));
@@ -318,51 +345,54 @@ impl Drill {
                 node.volume.moves = moves;
                 return Some((ticket, Reply::Done));
             }
-            Effect::Copy {
+            Effect::CopyWal {
                 ticket,
-                log,
+                wal,
                 node: peer,
                 id: new_id,
                 fences,
-                may_keep,
+                allows_missing_endpoints: may_keep,
             } => {
-                let Some(peer) = self.reached(id, &peer).map(|it| self.nodes[it].process()) else {
+                let Some(peer) = self
+                    .reached(id, &peer)
+                    .map(|peer_id| self.nodes[peer_id].process())
+                else {
                     return Some((ticket, Reply::Failed));
                 };
-                let copied = match self.offer_log(id, peer.0, &new_id, may_keep) {
+                let copied = match self.offer_wal(id, peer.0, &new_id, may_keep) {
                     Some(refusal) => Input::Reply(ticket, refusal),
-                    None => Input::Copied(ticket, (log, fences), peer, new_id),
+                    None => Input::Copied(ticket, (wal, fences), peer, new_id),
                 };
                 let at_ms = self.now_ms + 4 * self.delay_ms() + self.long.copy_ms;
                 self.nodes[id].errands.inbox.push((at_ms, copied));
             }
-            Effect::Discard(ticket, log) => return Some((ticket, self.discard_log(id, &log))),
+            Effect::DiscardWal(ticket, wal) => return Some((ticket, self.discard_wal(id, &wal))),
             Effect::Finished(ticket, _) if node.phase == Phase::Departing(Some(ticket)) => {
                 node.phase = Phase::Departing(None);
             }
             Effect::Finished(ticket, reply) => {
-                let (asker, ticket) = node.errands.askers.remove(&ticket)?;
+                let (requester, ticket) = node.errands.askers.remove(&ticket)?;
                 if node
                     .errands
                     .askers
                     .values()
-                    .all(|it| *it != (asker, ticket))
-                    && !self.is_cut(id, asker.0)
+                    .all(|waiter| *waiter != (requester, ticket))
+                    && !self.is_cut(id, requester.0)
                 {
-                    self.deliver(asker, Input::Answer(ticket, reply));
+                    self.deliver(requester, Input::Response(ticket, reply));
                 }
             }
-            Effect::Note(Note::NotAdopted(log)) => {
-                node.not_adopted.push(log);
+            Effect::Log(LogEvent::WalNotAdopted(wal)) => {
+                node.not_adopted.push(wal);
                 self.check_not_adopted(id);
             }
-            Effect::Note(Note::KeptToo) if is_full => {
-                self.books.keep_moving_logs(id, Limit::KeptOnFullDisk);
+            Effect::Log(LogEvent::WalMoveUnconfirmed) if is_full => {
+                self.books.keep_moving_wals(id, Limit::KeptOnFullDisk);
             }
-            Effect::Note(Note::KeptToo) if !self.kills.is_empty() => {
-                self.books.keep_moving_logs(id, Limit::KilledInMove);
+            Effect::Log(LogEvent::WalMoveUnconfirmed) if !self.kills.is_empty() => {
+                self.books.keep_moving_wals(id, Limit::KilledInMove);
             }
-            Effect::Abandon(_) | Effect::Note(_) => {}
+            Effect::DeletePartialWal(_) | Effect::Log(_) => {}
         }
         None
     }
@@ -370,13 +400,13 @@ impl Drill {
     fn begin_for_targets(&mut self, id: NodeId, effect: Effect) {
         let me = self.nodes[id].process();
         match effect {
-            Effect::TellShards(news, scrapes) => self.tell_shard(id, news, scrapes),
-            Effect::Deliver(ticket, peer, passage, bytes) => {
+            Effect::NotifyShards(news, scrapes) => self.tell_shard(id, news, scrapes),
+            Effect::SendHandover(ticket, peer, passage, bytes) => {
                 let arrival = arrival(&self.nodes[id].name, passage, &bytes);
                 let failure = (ticket, Reply::Undelivered(String::new()));
                 self.ask(id, &peer, failure, Input::Arrival((me, ticket), arrival));
             }
-            Effect::Borrow(ticket, peer, targets) => self.ask(
+            Effect::BorrowTargets(ticket, peer, targets) => self.ask(
                 id,
                 &peer,
                 (ticket, Reply::Failed),
@@ -384,9 +414,13 @@ impl Drill {
             ),
             Effect::AskOwners(ticket, peers, targets) => {
                 let peers = peers.iter().map(|name| self.reached(id, name));
-                let is_slow = peers.clone().flatten().any(|it| !self.nodes[it].is_up());
-                let peers =
-                    Vec::from_iter(peers.map(|it| it.filter(|it| self.nodes[*it].is_serving())));
+                let is_slow = peers
+                    .clone()
+                    .flatten()
+                    .any(|peer_id| !self.nodes[peer_id].is_up());
+                let peers = Vec::from_iter(
+                    peers.map(|peer| peer.filter(|peer_id| self.nodes[*peer_id].is_serving())),
+                );
                 let busy_ms = peers.iter().map(|peer| self.charge(id, *peer)).max();
                 let reply = Input::Reply(ticket, Reply::Owners(self.owners(id, &peers, &targets)));
                 let at_ms = self.now_ms
@@ -397,7 +431,7 @@ impl Drill {
                     };
                 self.nodes[id].errands.inbox.push((at_ms, reply));
             }
-            Effect::Settle => self.deliver(me, Input::Settle),
+            Effect::ResolveUnclaimed => self.deliver(me, Input::Settle),
             other => unreachable!("{other:?}"),
         }
     }
@@ -406,38 +440,46 @@ impl Drill {
     fn tell_story(&mut self, id: NodeId, effect: &Effect) {
         match effect {
             _ if self.story.is_none() => {}
-            Effect::SaveFences(_, log, fences) => {
+            Effect::SaveFences(_, wal, fences) => {
                 let file = serde_json::json!(fences);
                 let counts = file.as_object().into_iter().flatten();
                 let counts = counts.map(|(node, all)| (node, all.as_array().map_or(0, Vec::len)));
                 let counts = BTreeMap::from_iter(counts);
-                self.note(id, format_args!("waits in {log:?} for {counts:?}"));
+                self.note(id, format_args!("waits in {wal:?} for {counts:?}"));
             }
-            Effect::AskShards(_, log, ShardQuestion::Hold { fence, targets, .. }) => {
+            Effect::AskShards(_, wal, ShardRequest::CloseFence { fence, targets, .. }) => {
                 let keys = Vec::from_iter(targets.iter().flat_map(|keys| keys.iter()));
-                let source = format!("{:?}", self.nodes[id].custody.sources_of(*fence));
+                let source = format!("{:?}", self.nodes[id].custody.wals_awaited_by(*fence));
                 self.note(
                     id,
-                    format_args!("closes {fence} in {log:?} behind {source} for {keys:x?}"),
+                    format_args!("closes {fence} in {wal:?} behind {source} for {keys:x?}"),
                 );
             }
-            Effect::Copy {
-                log,
+            Effect::CopyWal {
+                wal,
                 node,
                 id: as_id,
                 ..
-            } => self.note(id, format_args!("copies {log:?} to {node} as {as_id}")),
-            Effect::Release(log, fence, opening) => {
-                let lacking = &opening.lacking();
+            } => self.note(id, format_args!("copies {wal:?} to {node} as {as_id}")),
+            Effect::OpenFence(wal, fence, opening) => {
+                let unacknowledged = &opening.unacknowledged();
                 let node = &mut self.nodes[id];
-                if node.errands.told.insert(*fence, lacking.clone()).as_ref() != Some(lacking) {
+                if node
+                    .errands
+                    .told
+                    .insert(*fence, unacknowledged.clone())
+                    .as_ref()
+                    != Some(unacknowledged)
+                {
                     self.note(
                         id,
-                        format_args!("opens {fence} in {log:?} but for {lacking:?}"),
+                        format_args!("opens {fence} in {wal:?} but for {unacknowledged:?}"),
                     );
                 }
             }
-            Effect::Finished(_, Reply::Status(_)) | Effect::Tell(..) | Effect::Note(_) => {
+            Effect::Finished(_, Reply::Status(_))
+            | Effect::BroadcastNotice(..)
+            | Effect::Log(_) => {
                 self.note(id, format_args!("{effect:?}"));
             }
             _ => {}

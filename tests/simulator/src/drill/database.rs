@@ -2,7 +2,7 @@
 
 use super::receiver::series_of;
 use super::{Ms, seconds};
-use ringscrape_remote_write::internal::Outgoing;
+use ringscrape_remote_write::internal::OutgoingRequest;
 use ringscrape_wire::write_request::Labels;
 use std::collections::BTreeMap;
 use std::fmt;
@@ -29,7 +29,7 @@ pub(super) struct Database {
 
 impl Database {
     /// Stores all samples of a request to this URL, or none, as Prometheus does.
-    pub(super) fn take(&mut self, url: usize, sent: &Outgoing) -> Result<(), &'static str> {
+    pub(super) fn take(&mut self, url: usize, sent: &OutgoingRequest) -> Result<(), &'static str> {
         let mut added = Vec::<(Name, String, Ms)>::new();
         for series in series_of(&sent.request) {
             let (labels, node) = split_off_node(series.labels);
@@ -91,7 +91,8 @@ impl fmt::Display for Database {
             }
         }
         for ((tenant, labels), node, at_ms, bits) in &self.refused {
-            let (at, value) = (seconds(*at_ms), f64::from_bits(*bits));
+            let at = seconds(*at_ms);
+            let value = f64::from_bits(*bits);
             writeln!(to, "{at:7.2} {node} has {tenant}/{labels} {value} refused")?;
         }
         Ok(())
@@ -100,7 +101,8 @@ impl fmt::Display for Database {
 
 /// The other labels as in `Name`, and the node.
 fn split_off_node(all: Labels) -> (String, String) {
-    let (mut labels, mut node) = (String::new(), String::new());
+    let mut labels = String::new();
+    let mut node = String::new();
     for (name, value) in all {
         match name.as_str() {
             NODE_LABEL => node = value,

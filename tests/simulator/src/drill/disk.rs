@@ -5,7 +5,7 @@ use super::shaping::CheckpointFiles;
 use super::{Ms, START_MS};
 use ringscrape_config::Destination;
 use ringscrape_custody::SavedRun;
-use ringscrape_custody::{LogId, Manifest, MovedLog, SavedFences};
+use ringscrape_custody::{MovedWal, SavedFences, WalId, WalManifest};
 use ringscrape_shard::log::disk::{Disk, Failed};
 use ringscrape_wal::storage::{FileEntry, Storage, StorageFile};
 use std::cell::Cell;
@@ -20,7 +20,7 @@ use std::task::Poll;
 use std::time::{Duration, Instant};
 
 thread_local! {
-    /// The time of the run on this thread. The log's driver takes its clock as a plain function.
+    /// The time of the run on this thread. The WAL's driver takes its clock as a plain function.
     pub(super) static NOW_MS: Cell<Ms> = const { Cell::new(START_MS) };
 }
 
@@ -29,36 +29,36 @@ thread_local! {
 pub(super) struct Volume {
     pub(super) is_full: Arc<AtomicBool>,
     pub(super) is_hung: Arc<AtomicBool>,
-    /// The node's own log, and the adopted ones.
-    pub(super) folders: BTreeMap<LogId, Folder>,
-    pub(super) moves: Vec<MovedLog>,
+    /// The node's own WAL, and the adopted ones.
+    pub(super) folders: BTreeMap<WalId, Folder>,
+    pub(super) moves: Vec<MovedWal>,
     pub(super) runs: SavedRun,
     /// For the judge: the timestamps of the records that were unsent when the process was killed.
     pub(super) unsent_ms: Option<(Ms, Ms)>,
     pub(super) checkpoints: CheckpointFiles,
 }
 
-/// One log with the files that move with it. Only the shards' files are kept as bytes.
+/// One WAL with the files that move with it. Only the shards' files are kept as bytes.
 #[derive(Clone, Default)]
 pub(super) struct Folder {
     pub(super) files: Files,
-    /// Its path. A process tells its logs apart by that.
+    /// Its path. A process tells its WALs apart by that.
     pub(super) root: PathBuf,
     pub(super) shard_count: usize,
     pub(super) fences: SavedFences,
     pub(super) destinations: Vec<Destination>,
-    /// The identities of the endpoints that lacked records when the log was closed.
-    pub(super) lacking: Vec<String>,
-    /// That of an adopted log.
-    pub(super) manifest: Manifest,
-    /// For the judge: the records that this folder answers for.
+    /// The identities of the endpoints that had unacknowledged records when the WAL was closed.
+    pub(super) unacknowledged: Vec<String>,
+    /// That of an adopted WAL.
+    pub(super) manifest: WalManifest,
+    /// For the judge: the records that this folder is responsible for.
     pub(super) records: Vec<RecordId>,
     /// The same for `Books::pushes`.
     pub(super) pushes: Vec<usize>,
 }
 
 impl Folder {
-    /// A copy on `volume`, as the adopted log `id`.
+    /// A copy on `volume`, as the adopted WAL `id`.
     pub(super) fn copy_to(&self, volume: &Volume, id: &str) -> Self {
         let files = Files::on(volume);
         for (path, file) in lock(&self.files.by_path).iter() {
@@ -66,7 +66,7 @@ impl Folder {
             lock(&files.by_path).insert(path.clone(), File(Arc::new(bytes.into())));
         }
         let root = Path::new("/").join(id);
-        // A log without files has nothing to rename.
+        // A WAL without files has nothing to rename.
         let _ = files.rename(&self.root, &root);
         Self {
             files,
@@ -116,7 +116,8 @@ impl Files {
 
     /// A full disk still takes bytes in the place of others.
     fn write(&self, file: &File, offset: u64, bytes: &[u8]) -> io::Result<usize> {
-        let (mut content, end) = (lock(&file.0), offset as usize + bytes.len());
+        let mut content = lock(&file.0);
+        let end = offset as usize + bytes.len();
         if content.len() < end {
             if self.is_full.load(Relaxed) {
                 return Err(ErrorKind::StorageFull.into());

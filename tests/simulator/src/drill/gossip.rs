@@ -15,8 +15,8 @@ const SPREAD_PEERS: usize = 3;
 const SPREAD_MS: Ms = 200;
 /// How many join addresses a node tries at once.
 const JOIN_PEERS: usize = 6;
-/// How long a node that had peers looks for them before it founds a cluster.
-const FOUNDING_MS: Ms = 30_000;
+/// How long a node that had peers looks for them before it bootstraps a cluster.
+const BOOTSTRAP_MS: Ms = 30_000;
 /// The same for a node with a new disk.
 const FIRST_NODE_MS: Ms = 2_000;
 /// The share of table exchanges that fail.
@@ -26,7 +26,8 @@ const HEARD_MS: Ms = 30_000;
 
 impl Drill {
     pub(super) fn gossip(&mut self, id: NodeId) {
-        let (now, node) = (now(self.now_ms), &mut self.nodes[id]);
+        let now = now(self.now_ms);
+        let node = &mut self.nodes[id];
         if node.state.next_due_ms() <= now.monotonic_ms {
             node.state.tick(now);
             node.has_news = true;
@@ -66,19 +67,23 @@ impl Drill {
         }
     }
 
-    /// Tries the join addresses, and may found a cluster if a node answers or none has for long.
+    /// Tries the join addresses, and may bootstrap a cluster if a node responds, or if none has
+    /// responded for long.
     fn join(&mut self, id: NodeId) {
         let peers = self.some_peers(JOIN_PEERS).into_iter();
-        let answered = peers.filter(|peer| self.exchange(id, *peer).is_some());
-        let (has_answer, node) = (answered.count() > 0, &mut self.nodes[id]);
-        let delay_ms = match node.run.earlier().peers.is_empty() && !node.run.earlier().was_last {
+        let responded = peers.filter(|peer| self.exchange(id, *peer).is_some());
+        let has_response = responded.count() > 0;
+        let node = &mut self.nodes[id];
+        let delay_ms = match node.run.previous_run().peers.is_empty()
+            && !node.run.previous_run().was_last_to_stop
+        {
             true => FIRST_NODE_MS,
-            false => FOUNDING_MS,
+            false => BOOTSTRAP_MS,
         };
-        if has_answer || self.now_ms - node.started_ms >= delay_ms {
+        if has_response || self.now_ms - node.started_ms >= delay_ms {
             node.state.join_round_over(now(self.now_ms));
-            if !has_answer && delay_ms == FIRST_NODE_MS {
-                self.books.founded_anew_ms.get_or_insert(self.now_ms);
+            if !has_response && delay_ms == FIRST_NODE_MS {
+                self.books.bootstrapped_again_ms.get_or_insert(self.now_ms);
             }
         }
     }
@@ -92,10 +97,10 @@ impl Drill {
                     node.custody.expect_new_owners(now(self.now_ms));
                     continue;
                 }
-                Event::StoodStill { .. } => self.on_custody(id, Custody::follow_all),
-                _ => node.run.note_event(&event),
+                Event::StoodStill { .. } => self.on_custody(id, Custody::wait_for_all_wals),
+                _ => node.run.on_cluster_event(&event),
             }
-            self.on_custody(id, |custody, now| custody.note_event(&event, now));
+            self.on_custody(id, |custody, now| custody.on_cluster_event(&event, now));
             self.note(id, format_args!("{event:?}"));
         }
         let node = &mut self.nodes[id];
@@ -111,7 +116,8 @@ impl Drill {
 
     /// The process of this name, if there is one and node `id` can connect to it.
     pub(super) fn reached(&self, id: NodeId, name: &str) -> Option<NodeId> {
-        let (peer, node) = (id_of(name), &self.nodes[id_of(name)]);
+        let peer = id_of(name);
+        let node = &self.nodes[id_of(name)];
         (node.name == name && node.phase != Phase::Off && !self.is_cut(id, peer)).then_some(peer)
     }
 
@@ -150,14 +156,14 @@ impl Drill {
         let is_up = self.speaks(peer) && !self.is_cut(id, peer);
         let cuts = [id, peer]
             .into_iter()
-            .flat_map(|it| self.fault(Kind::Partition, it));
+            .flat_map(|node| self.fault(Kind::Partition, node));
         let spoke_ms = cuts.fold(spoke_ms, |ms, cut| ms.min(cut.from_ms));
         // What a peer has become behind a partition cannot be known.
         let known = self.nodes[id]
             .verdicts
             .get(&peer)
             .filter(|_| self.is_cut(id, peer));
-        let incarnation = known.map_or(incarnation, |it| it.0);
+        let incarnation = known.map_or(incarnation, |entry| entry.0);
         let silent_ms = self.now_ms - spoke_ms.max(self.nodes[id].started_ms);
         let verdict = (incarnation, is_up);
         if self.nodes[id].verdicts.get(&peer) == Some(&verdict)
@@ -169,7 +175,8 @@ impl Drill {
             self.contact(peer, id);
         }
         let name = self.nodes[peer].name.clone();
-        let (now, node) = (now(self.now_ms), &mut self.nodes[id]);
+        let now = now(self.now_ms);
+        let node = &mut self.nodes[id];
         node.verdicts.insert(peer, verdict);
         node.has_news = true;
         match is_up {
@@ -180,10 +187,8 @@ impl Drill {
 
     /// Tells the peers' failure detectors that a node ends on purpose.
     pub(super) fn say_goodbye(&mut self, id: NodeId) {
-        let (name, incarnation) = (
-            self.nodes[id].name.clone(),
-            self.nodes[id].state.incarnation(),
-        );
+        let name = self.nodes[id].name.clone();
+        let incarnation = self.nodes[id].state.incarnation();
         for peer in (0..self.nodes.len()).filter(|peer| *peer != id) {
             if self.speaks(peer) && !self.is_cut(id, peer) {
                 let node = &mut self.nodes[peer];
@@ -197,8 +202,9 @@ impl Drill {
         let Ok([from, to]) = self.nodes.get_disjoint_mut([from, to]) else {
             return;
         };
-        let (from, now) = (&from.state, now(self.now_ms));
-        (to.state).contact(
+        let from = &from.state;
+        let now = now(self.now_ms);
+        to.state.contact(
             &from.own().name,
             from.incarnation(),
             from.digest(),
@@ -208,14 +214,17 @@ impl Drill {
     }
 
     /// Runs the four frames of a table exchange, unless it fails.
-    fn exchange(&mut self, asker: NodeId, answerer: NodeId) -> Option<()> {
-        let is_cut = self.is_cut(asker, answerer);
-        let [a, b] = self.nodes.get_disjoint_mut([asker, answerer]).ok()?;
+    fn exchange(&mut self, requester: NodeId, answerer: NodeId) -> Option<()> {
+        let is_cut = self.is_cut(requester, answerer);
+        let [a, b] = self.nodes.get_disjoint_mut([requester, answerer]).ok()?;
         if is_cut || b.phase == Phase::Off || b.paused_ms.is_some() || self.random.chance(LOSS) {
             return None;
         }
-        (a.has_news, b.has_news) = (true, true);
-        let (a, b, now) = (&mut a.state, &mut b.state, now(self.now_ms));
+        a.has_news = true;
+        b.has_news = true;
+        let a = &mut a.state;
+        let b = &mut b.state;
+        let now = now(self.now_ms);
         let of_a = a.summary(None, now);
         let (delta, part) = b.answer(&of_a, &a.sketch());
         let of_b = b.summary(Some(&of_a.name), now);
@@ -248,13 +257,14 @@ impl Drill {
     pub(super) fn running_in_order(&self, id: NodeId) -> Vec<(String, bool)> {
         let members = self.nodes[id].state.snapshot(now(self.now_ms)).members;
         let mut running = Vec::new();
-        for one in members {
-            let (peer, is_active) = (&*one.member.name, one.state == MemberState::Active);
-            let is_heard = one
+        for member in members {
+            let peer = &*member.member.name;
+            let is_active = member.state == MemberState::Active;
+            let is_heard = member
                 .last_contact_ms
                 .is_some_and(|at_ms| self.now_ms - at_ms < HEARD_MS);
             if peer != self.nodes[id].name
-                && (is_active || is_heard && one.state != MemberState::Dead)
+                && (is_active || is_heard && member.state != MemberState::Dead)
             {
                 running.push((peer.to_owned(), is_active));
             }

@@ -1,4 +1,4 @@
-//! Connects `Custody`'s handovers to the simulated jobs and shards, and carries the questions of
+//! Connects `Custody`'s handovers to the simulated jobs and shards, and carries the requests of
 //! aggregation.
 
 use super::books::Books;
@@ -7,10 +7,12 @@ use super::shard::{Last, Shard};
 use super::targets::{JOBS, Target, job_id};
 use super::{Drill, Ms, now};
 use crate::network::NodeId;
-use ringscrape_aggregation::question_pause_ms;
-use ringscrape_cluster::fitness::unclaimed::{Loan, Owner};
+use ringscrape_aggregation::inquiry_pause_ms;
+use ringscrape_cluster::fitness::unclaimed::{BorrowState, Owner};
 use ringscrape_cluster::{Timeline, View};
-use ringscrape_custody::{Arrival, Catalog, Custody, Lent, Scrapes, ShardNews, Ticket};
+use ringscrape_custody::{
+    Custody, HandoverEvent, IncomingHandover, LastScrapes, LentTarget, TargetCatalog, Ticket,
+};
 use ringscrape_wal::definition::Route;
 use ringscrape_wal::scrape::Scrape;
 use std::sync::Arc;
@@ -22,10 +24,11 @@ struct Lookup<'a> {
 }
 
 fn owner_in(view: &View, jobs: &[Job; JOBS], target: &Target) -> Owner {
-    let (id, job) = (job_id(target.job()), &jobs[target.job()]);
+    let id = job_id(target.job());
+    let job = &jobs[target.job()];
     match view.job(id) {
-        None if jobs.iter().any(|one| !one.has_answered) => Owner::Undecided,
-        Some(ring) if !ring.is_in_force(job.version.hash) || !job.has_answered => Owner::Undecided,
+        None if jobs.iter().any(|job| !job.has_responded) => Owner::Undecided,
+        Some(ring) if !ring.is_in_force(job.version.hash) || !job.has_responded => Owner::Undecided,
         _ => {
             let owner = view.owner_of(id, &target.placement());
             let owner = owner.filter(|_| job.version.has(target.key));
@@ -36,13 +39,13 @@ fn owner_in(view: &View, jobs: &[Job; JOBS], target: &Target) -> Owner {
 
 impl Lookup<'_> {
     fn each<T>(&self, scrapes: &[Arc<Scrape>], find: impl Fn(&Job, Last) -> T) -> Vec<T> {
-        let all = scrapes.iter().map(|one| self.books.last_of(one));
+        let all = scrapes.iter().map(|scrape| self.books.last_of(scrape));
         Vec::from_iter(all.map(|last| find(&self.jobs[last.target.job()], last)))
     }
 }
 
-impl Catalog for Lookup<'_> {
-    fn has(&self, last: &Scrape) -> bool {
+impl TargetCatalog for Lookup<'_> {
+    fn has_target(&self, last: &Scrape) -> bool {
         self.is_in_use(last.target.key)
     }
 
@@ -61,29 +64,31 @@ impl Catalog for Lookup<'_> {
 
     fn next_owners<'a>(&self, scrapes: &[Arc<Scrape>], of: &'a Timeline) -> Vec<Option<&'a str>> {
         self.each(scrapes, |job, last| {
-            let (target, slots) = (last.target, last.target.slots());
+            let target = last.target;
+            let slots = last.target.slots();
             let view = of.view_at(slots.time_ms(slots.number_at(last.timestamp_ms) + 1));
             let owner = view.owner_of(job_id(target.job()), &target.placement());
             owner.filter(|_| job.version.knows(target.key))
         })
     }
 
-    fn loans(&self, scrapes: &[Arc<Scrape>]) -> Vec<Option<Loan>> {
+    fn loans(&self, scrapes: &[Arc<Scrape>]) -> Vec<Option<BorrowState>> {
         self.each(scrapes, |job, last| job.loan(last.target.key))
     }
 
-    fn count_missed(&mut self, scrapes: &[Arc<Scrape>]) {
+    fn count_missed_slots(&mut self, scrapes: &[Arc<Scrape>]) {
         for last in self.each(scrapes, |_, last| last) {
-            let (target, slots) = (&last.target, last.target.slots());
+            let target = &last.target;
+            let slots = last.target.slots();
             let sent = self.jobs[target.job()].sent.get(&target.key);
-            let from_ms = sent.map_or(self.now_ms, |(_, own)| own.from_ms);
+            let from_ms = sent.map_or(self.now_ms, |(_, slots)| slots.from_ms);
             let missed = slots.number_from(from_ms) - slots.number_at(last.timestamp_ms) - 1;
             self.books.count_missed(target, missed);
         }
     }
 
     /// Only handovers of older releases need it.
-    fn only_route(&self) -> Option<Arc<Route>> {
+    fn common_route(&self) -> Option<Arc<Route>> {
         None
     }
 }
@@ -92,7 +97,7 @@ impl Drill {
     fn with_jobs<T>(
         &mut self,
         id: NodeId,
-        call: impl FnOnce(&mut Custody, &mut dyn Catalog, &Timeline) -> T,
+        call: impl FnOnce(&mut Custody, &mut dyn TargetCatalog, &Timeline) -> T,
     ) -> T {
         let node = &mut self.nodes[id];
         let mut lookup = Lookup {
@@ -107,37 +112,45 @@ impl Drill {
     pub(super) fn send_handovers(&mut self, id: NodeId) {
         self.on_shard(id, Shard::finish_handovers);
         for (to, scrape) in std::mem::take(&mut self.nodes[id].shard.outgoing) {
-            self.on_custody(id, |it, now| it.hand_over(&to, vec![scrape], now));
+            self.on_custody(id, |custody, now| custody.hand_over(&to, vec![scrape], now));
         }
     }
 
-    pub(super) fn take_over(&mut self, id: NodeId, arrival: Arrival) -> Vec<Ticket> {
+    pub(super) fn take_over(&mut self, id: NodeId, arrival: IncomingHandover) -> Vec<Ticket> {
         let now = now(self.now_ms);
-        self.with_jobs(id, |it, jobs, timeline| {
-            it.take_over(arrival, jobs, timeline, now)
+        self.with_jobs(id, |custody, jobs, timeline| {
+            custody.take_over(arrival, jobs, timeline, now)
         })
     }
 
-    pub(super) fn tell_shard(&mut self, id: NodeId, news: ShardNews, scrapes: Scrapes) {
+    pub(super) fn tell_shard(&mut self, id: NodeId, news: HandoverEvent, scrapes: LastScrapes) {
         for scrape in scrapes {
-            let (mut last, key) = (self.books.last_of(&scrape), scrape.target.key);
+            let mut last = self.books.last_of(&scrape);
+            let key = scrape.target.key;
             self.note(id, format_args!("{news:?} t{}", last.target.instance));
             if self.database.is_some() {
-                last.parcels = Some(self.books.handovers.len());
+                last.snapshots = Some(self.books.handovers.len());
                 self.books.handovers.push(scrape);
             }
             self.on_shard(id, |shard, io| match news {
-                ShardNews::TakeOver => shard.receive(last, io),
-                ShardNews::PassedOn(ms) => io.log.tell(key, |it, log| it.pass_on(key, log, ms)),
-                ShardNews::NotHandedOver => shard.fail_handover(&last, io),
-                ShardNews::Ended => shard.end_unclaimed(&last, io),
+                HandoverEvent::TakenOver => shard.receive(last, io),
+                HandoverEvent::PassedOn(ms) => io
+                    .wal
+                    .tell(key, |intake, wal| intake.note_forwarded(key, wal, ms)),
+                HandoverEvent::NotHandedOver => shard.fail_handover(&last, io),
+                HandoverEvent::Ended => shard.end_unclaimed(&last, io),
             });
         }
     }
 
-    pub(super) fn lend(&self, id: NodeId, mut targets: Vec<(u64, String)>) -> Vec<Lent> {
-        targets.retain(|(key, _)| self.nodes[id].jobs.iter().any(|it| it.version.knows(*key)));
-        let lent = |(key, job)| Lent {
+    pub(super) fn lend(&self, id: NodeId, mut targets: Vec<(u64, String)>) -> Vec<LentTarget> {
+        targets.retain(|(key, _)| {
+            self.nodes[id]
+                .jobs
+                .iter()
+                .any(|job| job.version.knows(*key))
+        });
+        let lent = |(key, job)| LentTarget {
             key,
             job,
             labels: Vec::new(),
@@ -152,10 +165,11 @@ impl Drill {
         peers: &[Option<NodeId>],
         targets: &[(u64, String)],
     ) -> Vec<Vec<Owner>> {
-        let mut answers = vec![Vec::new(); peers.len()];
+        let mut responses = vec![Vec::new(); peers.len()];
         for (key, _) in targets {
-            let (target, mut deniers) = (self.books.handed_target(*key), Vec::new());
-            for (peer, answers) in peers.iter().zip(&mut answers) {
+            let target = self.books.handed_target(*key);
+            let mut deniers = Vec::new();
+            for (peer, responses) in peers.iter().zip(&mut responses) {
                 let Some(node) = peer.map(|peer| &self.nodes[peer]) else {
                     continue;
                 };
@@ -164,20 +178,22 @@ impl Drill {
                     false => owner_in(node.state.timeline().view_at(Ms::MAX), &node.jobs, &target),
                 };
                 deniers.extend(peer.filter(|_| owner == Owner::NotFound));
-                answers.push(owner);
+                responses.push(owner);
             }
-            let told = Vec::from_iter(answers.iter().map(|all| all.last()));
+            let told = Vec::from_iter(responses.iter().map(|all| all.last()));
             self.note(id, format_args!("hears of t{}: {told:?}", target.instance));
-            let is_found = told.iter().any(|it| matches!(it, Some(Owner::Node(_))));
+            let is_found = told
+                .iter()
+                .any(|owner| matches!(owner, Some(Owner::Node(_))));
             self.note_unclaimed(id, &target, &deniers, is_found);
         }
-        answers
+        responses
     }
 
     /// Carries out `Effect::Settle`.
     pub(super) fn settle(&mut self, id: NodeId) {
         let mut touched = Vec::new();
-        for Lent { key, .. } in self.nodes[id].custody.take_lent() {
+        for LentTarget { key, .. } in self.nodes[id].custody.take_lent_targets() {
             let target = self.books.handed_target(key);
             if self.nodes[id].relabels == target.is_relabelled {
                 self.note(id, format_args!("borrows t{}", target.instance));
@@ -186,9 +202,13 @@ impl Drill {
                 touched.push(target.job());
             }
         }
-        (touched.into_iter()).for_each(|job| self.reconcile(id, job, false));
+        touched
+            .into_iter()
+            .for_each(|job| self.reconcile(id, job, false));
         let now = now(self.now_ms);
-        let needless = self.with_jobs(id, |it, jobs, timeline| it.settle(jobs, timeline, now));
+        let needless = self.with_jobs(id, |custody, jobs, timeline| {
+            custody.resolve_unclaimed(jobs, timeline, now)
+        });
         self.carry_out(id);
         for key in needless {
             let job = self.books.handed_target(key).job();
@@ -197,31 +217,36 @@ impl Drill {
         }
     }
 
-    /// Carries the question of a node's aggregator to the others, and their answers back.
+    /// Carries the request of a node's aggregator to the others, and their responses back.
     pub(super) fn inquire(&mut self, id: NodeId) {
-        let (now_ms, own) = (self.now_ms, self.nodes[id].own_log().aggregation.as_ref());
-        let own = own.filter(|own| own.ask_ms <= now_ms && own.aggregator.has_question());
-        let Some(question) = own.and_then(|own| own.aggregator.question()) else {
+        let now_ms = self.now_ms;
+        let own = self.nodes[id].own_wal().aggregation.as_ref();
+        let own = own.filter(|aggregation| {
+            aggregation.ask_ms <= now_ms && aggregation.aggregator.has_inquiry()
+        });
+        let Some(request) = own.and_then(|aggregation| aggregation.aggregator.inquiry()) else {
             return;
         };
         let peers = self.running_in_order(id);
         let mut ask = |peer: &str| {
             let peer = self.reached(id, peer)?;
             let node = Some(&mut self.nodes[peer]).filter(|node| node.is_serving())?;
-            let own = node.logs.get_mut(&None)?.aggregation.as_mut()?;
+            let own = node.wals.get_mut(&None)?.aggregation.as_mut()?;
             let is_found = |key| node.jobs.iter().any(|job| job.version.has(key));
-            Some(own.aggregator.answer(&question, &is_found, now_ms))
+            Some(own.aggregator.respond(&request, &is_found, now_ms))
         };
-        let (mut answers, mut silent) = (Vec::new(), Vec::new());
+        let mut responses = Vec::new();
+        let mut silent = Vec::new();
         for (peer, _) in &peers {
             match ask(peer) {
-                Some(answer) => answers.push(answer),
+                Some(response) => responses.push(response),
                 None => silent.push(peer.clone()),
             }
         }
-        if let Some(own) = &mut self.nodes[id].own_log().aggregation {
-            own.aggregator.hear(&question, &answers, &silent, now_ms);
-            own.ask_ms = now_ms + question_pause_ms(peers.len()) as Ms;
+        if let Some(own) = &mut self.nodes[id].own_wal().aggregation {
+            own.aggregator
+                .receive_responses(&request, &responses, &silent, now_ms);
+            own.ask_ms = now_ms + inquiry_pause_ms(peers.len()) as Ms;
         }
     }
 }

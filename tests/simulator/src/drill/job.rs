@@ -4,7 +4,7 @@
 use super::Ms;
 use super::targets::{Target, job_id};
 use ringscrape_assignment::{Ending, JobVersions, OwnSlots, Ownership, SettingsVersion};
-use ringscrape_cluster::fitness::unclaimed::Loan;
+use ringscrape_cluster::fitness::unclaimed::BorrowState;
 use ringscrape_cluster::{PlacementKey, Timeline};
 use std::collections::BTreeMap;
 
@@ -21,7 +21,9 @@ pub(super) struct Version {
 
 impl Version {
     fn index_of(&self, key: u64) -> Option<usize> {
-        self.found.binary_search_by_key(&key, |one| one.key).ok()
+        self.found
+            .binary_search_by_key(&key, |target| target.key)
+            .ok()
     }
 
     pub(super) fn has(&self, key: u64) -> bool {
@@ -34,7 +36,7 @@ impl Version {
     }
 
     pub(super) fn digest(&self) -> u64 {
-        let keys = self.found.iter().map(|one| one.key ^ one.url);
+        let keys = self.found.iter().map(|target| target.key ^ target.url);
         keys.fold(0, u64::wrapping_add)
     }
 }
@@ -63,7 +65,7 @@ impl SettingsVersion for Version {
 pub(super) struct Job {
     index: usize,
     pub(super) version: Version,
-    pub(super) has_answered: bool,
+    pub(super) has_responded: bool,
     /// The assignments that the shard has, by key.
     pub(super) sent: BTreeMap<u64, (Target, OwnSlots)>,
 }
@@ -86,20 +88,23 @@ impl Job {
         Self {
             index,
             version,
-            has_answered: false,
+            has_responded: false,
             sent: BTreeMap::new(),
         }
     }
 
     /// Applies a discovery update.
     pub(super) fn find(&mut self, targets: Vec<Target>) {
-        self.has_answered = true;
+        self.has_responded = true;
         self.version.placements = targets.iter().map(Target::placement).collect();
         self.version.found = targets;
     }
 
-    pub(super) fn loan(&self, key: u64) -> Option<Loan> {
-        let loan = self.sent.get(&key).map_or(Loan::Idle, |_| Loan::Assigned);
+    pub(super) fn loan(&self, key: u64) -> Option<BorrowState> {
+        let loan = self
+            .sent
+            .get(&key)
+            .map_or(BorrowState::Idle, |_| BorrowState::Assigned);
         self.version.borrowed.contains_key(&key).then_some(loan)
     }
 
@@ -107,12 +112,14 @@ impl Job {
     /// `before`.
     pub(super) fn reconcile(
         &mut self,
-        (timeline, before): (&Timeline, Option<&Timeline>),
+        timeline: &Timeline,
+        before: Option<&Timeline>,
         now_ms: Ms,
         change: &mut Change,
     ) {
         let id = job_id(self.index);
-        let (of_job, of_before) = (timeline.of_job(id), before.map(|one| one.of_job(id)));
+        let of_job = timeline.of_job(id);
+        let of_before = before.map(|timeline| timeline.of_job(id));
         let ownership = Ownership {
             timeline: Some(timeline),
             before,
@@ -126,17 +133,22 @@ impl Job {
             before: of_before.as_ref(),
         };
         let mut known = std::mem::take(&mut self.sent);
-        known.retain(|_, (_, own)| own.until.as_ref().is_none_or(|until| until.at_ms > now_ms));
+        known.retain(|_, (_, slots)| {
+            slots
+                .until
+                .as_ref()
+                .is_none_or(|until| until.at_ms > now_ms)
+        });
         let borrowed = self.version.borrowed.values().map(|(target, _)| target);
         let borrowed = borrowed.filter(|target| !self.version.has(target.key));
         for target in self.version.found.iter().chain(borrowed) {
-            let from_ms = known.get(&target.key).map(|(_, own)| own.from_ms);
+            let from_ms = known.get(&target.key).map(|(_, slots)| slots.from_ms);
             let (Some(wanted), _) = ownership.own_slots(job, target.key, from_ms) else {
                 continue;
             };
             if known
                 .remove(&target.key)
-                .is_none_or(|(_, own)| own != wanted.slots)
+                .is_none_or(|(_, slots)| slots != wanted.slots)
             {
                 change.added.push((*target, wanted.slots.clone()));
             }

@@ -3,7 +3,7 @@
 /// A case in which a rule is known not to hold. `README.md` says what each may excuse.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Limit {
-    /// A node stops while no peer can take its log, and its disk is thrown away.
+    /// A node stops while no peer can take its WAL, and its disk is thrown away.
     NoAdopter,
     /// All nodes restart at once, so none counts the missed slots or hands a last scrape over.
     AllStopped,
@@ -15,7 +15,7 @@ pub enum Limit {
     MemoryOnFullDisk,
     /// A process is killed before it has saved its cursor, so the next counts duplicates as lost.
     CursorUnwritten,
-    /// A full disk keeps a node from giving up a log that it has moved, so both nodes send it.
+    /// A full disk keeps a node from giving up a WAL that it has moved, so both nodes send it.
     KeptOnFullDisk,
     /// A kill of either node just after the adoption does the same.
     KilledInMove,
@@ -55,9 +55,9 @@ pub enum Limit {
     CrashLoopAwaited,
     /// Results are inexact for a while, because a kill, a pause or a disk has cost a node's inputs.
     ResultsAfterCrash,
-    /// A new node founds the cluster while all others are down, or two nodes found one each and
-    /// scrape the same slot, so aggregation begins anew.
-    FoundedAnew,
+    /// A new node bootstraps the cluster while all others are down, or two nodes bootstrap one each
+    /// and scrape the same slot, so aggregation begins anew.
+    BootstrappedAgain,
     /// Results go unsent with a lost or a full disk.
     ResultsLost,
     /// A dead node's result stays, because no target that was taken over shows its group again.
@@ -77,7 +77,7 @@ impl Limit {
     /// In how many of so many runs it may be met. More would mean that it hides a new fault.
     pub fn runs_max(self, mode: Mode, runs: usize) -> usize {
         let share = match (mode, self) {
-            (_, Self::KilledInMove | Self::FoundedAnew) => 0.002,
+            (_, Self::KilledInMove | Self::BootstrappedAgain) => 0.002,
             (Mode::Plain, Self::SlotsAfterCrash) => 0.45,
             (Mode::Plain, Self::MarkersAfterCrash) => 0.36,
             (Mode::Plain, Self::NewTargetUnseen) => 0.14,

@@ -14,7 +14,7 @@ const GAP_MS: Ms = 45 * SECOND;
 /// What only such a run has.
 #[derive(Debug, Default)]
 pub(super) struct Long {
-    /// How long it takes to copy a log.
+    /// How long it takes to copy a WAL.
     pub(super) copy_ms: Ms,
     /// How much longer than usual the nodes may take to send the backlog.
     pub(super) catch_up_ms: Ms,
@@ -83,7 +83,7 @@ impl Planner {
             (Kind::Rename, &[10, 45, 360]),
             (Kind::HungDisk, &[5, 20, 50, 400]),
             (Kind::Partition, &[1, 10, 40, 90, 400]),
-            (Kind::LostAnswers, &[20, 90]),
+            (Kind::LostResponses, &[20, 90]),
             (Kind::Starved, &[20, 60]),
         ];
         let (kind, lengths_s) = pick(&mut self.random, &all);
@@ -100,9 +100,9 @@ impl Planner {
     }
 }
 
-/// Each log waits for the one before it, whose holder looks at it once a second.
-pub(super) fn catch_up_ms(outage_ms: Ms, logs: usize) -> Ms {
-    (outage_ms / 100 / SECOND + 2 * logs as Ms) * SECOND
+/// Each WAL waits for the one before it, whose holder looks at it once a second.
+pub(super) fn catch_up_ms(outage_ms: Ms, wals: usize) -> Ms {
+    (outage_ms / 100 / SECOND + 2 * wals as Ms) * SECOND
 }
 
 impl Drill {
@@ -175,9 +175,11 @@ impl Drill {
     }
 
     fn follow(&mut self, mut plan: Planner, interval_ms: Ms) {
-        plan.faults.sort_by_key(|one| one.from_ms);
-        (self.faults, self.world.interval_ms) = (plan.faults, interval_ms);
-        (self.setup.is_long, self.setup.changes_rules) = (true, plan.random.chance(0.7));
+        plan.faults.sort_by_key(|fault| fault.from_ms);
+        self.faults = plan.faults;
+        self.world.interval_ms = interval_ms;
+        self.setup.is_long = true;
+        self.setup.changes_rules = plan.random.chance(0.7);
         for entry in &mut self.setup.entries {
             // Catching up would take a good part of the outage's length.
             entry.has_rate_limit = false;
@@ -188,22 +190,23 @@ impl Drill {
     /// Puts the remaining troubles off while the next may not begin.
     pub(super) fn postpone(&mut self) {
         let now_ms = self.now_ms;
-        let is_left = |one: &Fault| one.kind != Kind::ReceiverAll && one.from_ms >= now_ms;
+        let is_left = |fault: &Fault| fault.kind != Kind::ReceiverAll && fault.from_ms >= now_ms;
         if !self
             .faults
             .iter()
-            .any(|it| it.from_ms == now_ms && is_left(it))
+            .any(|fault| fault.from_ms == now_ms && is_left(fault))
         {
             return;
         }
-        let hinders = |one: &Fault| {
-            matches!(one.kind, Kind::Rollout | Kind::Replace)
-                && !is_left(one)
-                && now_ms < one.to_ms + 30 * SECOND
+        let hinders = |fault: &Fault| {
+            matches!(fault.kind, Kind::Rollout | Kind::Replace)
+                && !is_left(fault)
+                && now_ms < fault.to_ms + 30 * SECOND
         };
         if self.setup.is_long && self.faults.iter().any(hinders) {
-            for one in self.faults.iter_mut().filter(|it| is_left(it)) {
-                (one.from_ms, one.to_ms) = (one.from_ms + 15 * SECOND, one.to_ms + 15 * SECOND);
+            for fault in self.faults.iter_mut().filter(|fault| is_left(fault)) {
+                fault.from_ms += 15 * SECOND;
+                fault.to_ms += 15 * SECOND;
             }
         }
     }
@@ -211,19 +214,19 @@ impl Drill {
     /// Whether nothing but an outage is going on, so that time may pass in larger steps.
     pub(super) fn is_calm(&self) -> bool {
         let is_near = |at_ms: Ms, ms: Ms| (at_ms - 2 * SECOND..at_ms + ms).contains(&self.now_ms);
-        let stirs = |one: &Fault| match one.kind {
+        let stirs = |fault: &Fault| match fault.kind {
             Kind::ReceiverAll => {
-                is_near(one.from_ms, 0) || is_near(one.to_ms, self.long.catch_up_ms)
+                is_near(fault.from_ms, 0) || is_near(fault.to_ms, self.long.catch_up_ms)
             }
-            Kind::Kill => is_near(one.from_ms, 10 * SECOND) || is_near(one.to_ms, 10 * SECOND),
-            _ => is_near(one.from_ms, one.to_ms - one.from_ms + 10 * SECOND),
+            Kind::Kill => is_near(fault.from_ms, 10 * SECOND) || is_near(fault.to_ms, 10 * SECOND),
+            _ => is_near(fault.from_ms, fault.to_ms - fault.from_ms + 10 * SECOND),
         };
         self.setup.is_long
             && !is_near(START_MS, 20 * SECOND)
             && self
                 .nodes
                 .iter()
-                .all(|one| one.apply_ms == Ms::MAX || !one.is_up())
+                .all(|node| node.apply_ms == Ms::MAX || !node.is_up())
             && !self.faults.iter().any(stirs)
     }
 }

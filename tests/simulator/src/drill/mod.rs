@@ -1,4 +1,4 @@
-//! Simulates a cluster with its discovery, logs and senders under overlapping faults, and checks
+//! Simulates a cluster with its discovery, WALs and senders under overlapping faults, and checks
 //! what reaches the receiver.
 //!
 //! `README.md` says which parts are the product's code and which are modelled. In reading order:
@@ -7,7 +7,7 @@
 //! - `targets`, `books`, `scrapes`, `receiver`: the targets, their scrapes, and where those go.
 //! - `shaping`, `pages`, `database`: the same for runs with aggregation and downsampling.
 //! - `pushes`: the senders of runs with pushes.
-//! - `node`, `job`, `shard`, `disk`, `open_log`: the parts of one node.
+//! - `node`, `job`, `shard`, `disk`, `open_wal`: the parts of one node.
 //! - `gossip`, `control`, `health`, `handovers`, `custodian`, `adoption`, `posting`, `process`: how
 //!   the product's state machines get their inputs, and what becomes of their effects.
 //! - `judge`, `limits`: the checks, and the cases in which they are known to fail.
@@ -27,7 +27,7 @@ mod large;
 mod limits;
 mod long;
 mod node;
-mod open_log;
+mod open_wal;
 mod pages;
 mod plan;
 mod play;
@@ -257,17 +257,17 @@ impl Drill {
             QUIET_MS + self.long.catch_up_ms + 3 * (self.world.interval_ms - targets::INTERVAL_MS);
         // Results take much of a `rate_limit`, so what has waited for a crash loop drains slowly.
         let is_slow = self.database.is_some()
-            && self.setup.entries.iter().any(|one| one.has_rate_limit)
+            && self.setup.entries.iter().any(|entry| entry.has_rate_limit)
             && self
                 .faults
                 .iter()
-                .any(|it| it.kind == plan::Kind::CrashLoop);
+                .any(|fault| fault.kind == plan::Kind::CrashLoop);
         let quiet_ms = quiet_ms << u32::from(is_slow);
         while self.now_ms < self.long.until_ms
             || self
                 .faults
                 .iter()
-                .any(|one| self.now_ms < one.to_ms + quiet_ms)
+                .any(|fault| self.now_ms < fault.to_ms + quiet_ms)
         {
             let is_calm = self.now_ms % CALM_STEP_MS == 0 && self.is_calm();
             self.step_ms = if is_calm { CALM_STEP_MS } else { STEP_MS };
@@ -279,11 +279,13 @@ impl Drill {
     fn step(&mut self) {
         disk::NOW_MS.set(self.now_ms);
         self.postpone();
-        let lasts = |one: &&Fault| (one.from_ms..one.to_ms).contains(&self.now_ms);
+        let lasts = |fault: &&Fault| (fault.from_ms..fault.to_ms).contains(&self.now_ms);
         self.lasting = self.faults.iter().filter(lasts).copied().collect();
         for (id, node) in self.nodes.iter().enumerate() {
             node.volume.is_full.store(self.is_disk_full(id), Relaxed);
-            (node.volume.is_hung).store(self.fault(Kind::HungDisk, id).is_some(), Relaxed);
+            node.volume
+                .is_hung
+                .store(self.fault(Kind::HungDisk, id).is_some(), Relaxed);
         }
         // Scrapes come first, because they were due a little earlier. A node that is resumed in
         // this step notices its pause before it scrapes.
@@ -301,7 +303,7 @@ impl Drill {
                     self.control(id);
                 }
                 self.tend_custody(id);
-                self.run_logs(id);
+                self.run_wals(id);
                 self.leave(id);
             }
         }

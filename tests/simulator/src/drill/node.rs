@@ -3,19 +3,19 @@
 use super::custodian::Errands;
 use super::disk::Volume;
 use super::job::Job;
-use super::open_log::OpenLog;
+use super::open_wal::OpenWal;
 use super::plan::Fault;
 use super::shard::Shard;
 use super::targets::{JOBS, ListId, Target};
 use super::{Ms, SECOND, now};
 use crate::network::NodeId;
 use crate::process::{address, name};
-use ringscrape_cluster::fitness::{Asking, Checks, Report};
+use ringscrape_cluster::fitness::{CheckScope, Checks, Report};
 use ringscrape_cluster::state::{DesiredState, Own};
 use ringscrape_cluster::{State, Timeline};
-use ringscrape_config::{Endpoint, endpoint_hash};
-use ringscrape_custody::{Custody, Earlier, LogId, Manifest, Run, Ticket, Way};
-use ringscrape_shard::internal::Commons;
+use ringscrape_config::{EndpointConfig, hash_endpoint};
+use ringscrape_custody::{Custody, PreviousRun, ReceiverPath, Run, Ticket, WalId, WalManifest};
+use ringscrape_shard::internal::SharedDelivery;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
@@ -33,9 +33,9 @@ pub(super) enum Phase {
     Running,
     /// It hands its targets over.
     Leaving,
-    /// Its control loop has ended. It sends its log until this time.
+    /// Its control loop has ended. It sends its WAL until this time.
     Stopping(Ms),
-    /// It gives its logs away, until this ticket is finished.
+    /// It gives its WALs away, until this ticket is finished.
     Departing(Option<Ticket>),
 }
 
@@ -45,7 +45,7 @@ pub(super) type Process = (NodeId, Ms);
 /// A running health check.
 #[derive(Debug)]
 pub(super) struct Round {
-    pub(super) asked: Asking,
+    pub(super) asked: CheckScope,
     pub(super) peers: Vec<(Arc<str>, Option<Report>)>,
     pub(super) over_ms: Ms,
 }
@@ -103,19 +103,19 @@ pub(super) struct Node {
     /// Set once it takes pushes.
     pub(super) relay: Option<Box<ringscrape_push::Relay>>,
 
-    pub(super) endpoints: Vec<Arc<Endpoint>>,
+    pub(super) endpoints: Vec<Arc<EndpointConfig>>,
     /// By the endpoints' identities.
-    pub(super) links: BTreeMap<String, Way>,
-    pub(super) commons: Commons,
-    pub(super) logs: BTreeMap<LogId, OpenLog>,
+    pub(super) links: BTreeMap<String, ReceiverPath>,
+    pub(super) commons: SharedDelivery,
+    pub(super) wals: BTreeMap<WalId, OpenWal>,
     pub(super) custody: Custody,
     pub(super) errands: Errands,
-    /// The logs that it offers when it departs, by id.
-    pub(super) manifests: BTreeMap<String, Manifest>,
+    /// The WALs that it offers when it departs, by id.
+    pub(super) manifests: BTreeMap<String, WalManifest>,
     /// For the judge: who could have adopted them when it began to depart.
     pub(super) adopters: Vec<Process>,
-    /// The logs of which it has warned that no peer took them.
-    pub(super) not_adopted: Vec<LogId>,
+    /// The WALs of which it has warned that no peer took them.
+    pub(super) not_adopted: Vec<WalId>,
 
     pub(super) checks: Checks<Update>,
     pub(super) round: Option<Round>,
@@ -142,7 +142,7 @@ impl Node {
         };
         let mut state = State::new(own, now(now_ms));
         state.set_forget_after_ms(FORGET_AFTER_MS);
-        let has_new_jobs = restart.is_some_and(|one| one.changes_jobs());
+        let has_new_jobs = restart.is_some_and(|fault| fault.changes_jobs());
         Self {
             id: number % NEW_NAME,
             name: name(number),
@@ -159,7 +159,7 @@ impl Node {
             paused_ms: None,
             started_ms: now_ms,
             is_rolled: restart.is_some(),
-            relabels: restart.is_some_and(|one| one.relabels()),
+            relabels: restart.is_some_and(|fault| fault.relabels()),
             run: Run::new(&name(number), Default::default(), seed, now(now_ms)),
             are_runs_old: false,
             applied: state.timeline().clone(),
@@ -175,9 +175,9 @@ impl Node {
             shard: Shard::default(),
             endpoints: Vec::new(),
             links: BTreeMap::new(),
-            commons: Commons::default(),
-            logs: BTreeMap::new(),
-            custody: Custody::new(&name(number), 1, Earlier::default(), now(now_ms)),
+            commons: SharedDelivery::default(),
+            wals: BTreeMap::new(),
+            custody: Custody::new(&name(number), 1, PreviousRun::default(), now(now_ms)),
             errands: Errands::default(),
             manifests: BTreeMap::new(),
             adopters: Vec::new(),
@@ -192,25 +192,27 @@ impl Node {
     /// Starts this new process on the disk of the `old` one.
     pub(super) fn start_after(&mut self, old: &mut Self) {
         let now_ms = self.started_ms;
-        (self.listed, self.spoke) = (old.listed, old.spoke.filter(|_| old.name == self.name));
+        self.listed = old.listed;
+        self.spoke = old.spoke.filter(|_| old.name == self.name);
         self.volume = std::mem::take(&mut old.volume);
         self.run = Run::new(
             &self.name,
             self.volume.runs.clone(),
-            self.run.disk(),
+            self.run.disk_id(),
             now(now_ms),
         );
         self.checks = Checks::new(self.is_crash_looping(now_ms), now(now_ms).monotonic_ms);
         self.phase = Phase::Running;
     }
 
-    pub(super) fn set_endpoints(&mut self, endpoints: &[Arc<Endpoint>]) {
+    pub(super) fn set_endpoints(&mut self, endpoints: &[Arc<EndpointConfig>]) {
         let mut before = std::mem::take(&mut self.links);
         for endpoint in endpoints {
-            let hash = endpoint_hash(endpoint);
-            let known =
-                (before.remove(&endpoint.identity)).filter(|link| link.report(0).hash == hash);
-            let link = known.unwrap_or_else(|| Way::to(endpoint));
+            let hash = hash_endpoint(endpoint);
+            let known = before
+                .remove(&endpoint.identity)
+                .filter(|link| link.report(0).hash == hash);
+            let link = known.unwrap_or_else(|| ReceiverPath::new(endpoint));
             self.links.insert(endpoint.identity.clone(), link);
         }
         self.endpoints = endpoints.to_vec();
@@ -220,8 +222,8 @@ impl Node {
         (self.id, self.started_ms)
     }
 
-    pub(super) fn own_log(&mut self) -> &mut OpenLog {
-        self.logs.get_mut(&None).expect("the log is closed")
+    pub(super) fn own_wal(&mut self) -> &mut OpenWal {
+        self.wals.get_mut(&None).expect("the log is closed")
     }
 
     pub(super) fn is_crash_looping(&self, now_ms: Ms) -> bool {

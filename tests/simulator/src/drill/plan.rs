@@ -35,8 +35,8 @@ pub(super) enum Kind {
     HungDisk,
     /// A node reaches its targets and the receiver, but no peer.
     Partition,
-    /// Some answers of the peers and the receiver do not reach a node.
-    LostAnswers,
+    /// Some responses of the peers and the receiver do not reach a node.
+    LostResponses,
     /// A process runs only now and then.
     Starved,
     /// Each request takes a node far more time. Only large runs have this.
@@ -114,7 +114,7 @@ impl Fault {
     }
 
     /// Whether late discovery is due to a source that reports errors. Such a source gives a
-    /// restarted process no answer at all.
+    /// restarted process no response at all.
     pub(super) fn reports_errors(&self) -> bool {
         self.kind == DiscoveryLate && self.detail & 2 == 0
     }
@@ -211,14 +211,14 @@ pub(super) fn plan(random: &mut Random) -> Vec<Fault> {
             .concat();
         }
         kinds.retain(|kind| faults.iter().all(|fault| fault.kind != *kind));
-        if faults.iter().any(|one| RESTARTS.contains(&one.kind)) {
+        if faults.iter().any(|fault| RESTARTS.contains(&fault.kind)) {
             kinds.retain(|kind| !RESTARTS.contains(kind));
         }
         let kind = kinds[random.below(kinds.len() as u64) as usize];
         let is_stopped = |id| {
             faults
                 .iter()
-                .any(|one| one.node == Some(id) && STOPS.contains(&one.kind))
+                .any(|fault| fault.node == Some(id) && STOPS.contains(&fault.kind))
         };
         let free =
             Vec::from_iter((0..NODES).filter(|id| !(STOPS.contains(&kind) && is_stopped(*id))));
@@ -257,7 +257,7 @@ pub(super) fn plan(random: &mut Random) -> Vec<Fault> {
 /// Plans a reload for some of the runs that have no restart. It takes up to 20 s to reach all
 /// nodes.
 pub(super) fn reload(faults: &[Fault], random: &mut Random) -> Option<Fault> {
-    let has_restart = faults.iter().any(|one| RESTARTS.contains(&one.kind));
+    let has_restart = faults.iter().any(|fault| RESTARTS.contains(&fault.kind));
     let from_ms = super::START_MS + WARM_MS + random.between(40, 46 * 20) as Ms * 50;
     (!has_restart && random.chance(0.4)).then(|| Fault {
         kind: Reload,
@@ -277,12 +277,12 @@ mod tests {
         let plans = Vec::from_iter((0..200).map(|seed| plan(&mut Random::new(seed))));
         for faults in &plans {
             assert!((2..=3).contains(&faults.len()));
-            let covers = |long: &Fault| faults.iter().all(|one| one.from_ms < long.to_ms);
+            let covers = |long: &Fault| faults.iter().all(|fault| fault.from_ms < long.to_ms);
             assert!(faults.iter().any(covers), "{faults:?}");
         }
         for kind in [&[ReceiverAll][..], &SICKNESSES, &BRIEF].concat() {
             assert!(
-                plans.iter().flatten().any(|one| one.kind == kind),
+                plans.iter().flatten().any(|fault| fault.kind == kind),
                 "{kind:?}"
             );
         }

@@ -5,7 +5,7 @@ use super::node::{NEW_NAME, Node, Phase};
 use super::plan::{Fault, Kind, RESTARTS};
 use super::{Drill, Ms, SECOND, STEP_MS};
 use crate::network::NodeId;
-use ringscrape_custody::Question;
+use ringscrape_custody::PeerRequest;
 
 /// How long a rolling restart waits for a node to get ready.
 const PATIENCE_MS: Ms = 90 * SECOND;
@@ -13,20 +13,25 @@ const PATIENCE_MS: Ms = 90 * SECOND;
 impl Drill {
     /// The fault of this kind that affects the node now.
     pub(super) fn fault(&self, kind: Kind, id: NodeId) -> Option<Fault> {
-        let affects = |one: &&Fault| one.kind == kind && one.node.is_none_or(|node| node == id);
+        let affects =
+            |fault: &&Fault| fault.kind == kind && fault.node.is_none_or(|node| node == id);
         self.lasting.iter().find(affects).copied()
     }
 
     /// The restart or reload whose configuration a process gets if it starts now.
     pub(super) fn restart(&self) -> Option<Fault> {
-        let has_begun = |one: &&Fault| RESTARTS.contains(&one.kind) && one.from_ms <= self.now_ms;
+        let has_begun =
+            |fault: &&Fault| RESTARTS.contains(&fault.kind) && fault.from_ms <= self.now_ms;
         self.faults.iter().find(has_begun).copied()
     }
 
     /// Whether a rolling restart is under way, or has ended within this time.
     pub(super) fn is_rolling(&self, within_ms: Ms) -> bool {
-        let mut rollouts = self.faults.iter().filter(|one| one.kind == Kind::Rollout);
-        rollouts.any(|one| (one.from_ms..one.to_ms + within_ms).contains(&self.now_ms))
+        let mut rollouts = self
+            .faults
+            .iter()
+            .filter(|fault| fault.kind == Kind::Rollout);
+        rollouts.any(|fault| (fault.from_ms..fault.to_ms + within_ms).contains(&self.now_ms))
     }
 
     pub(super) fn play(&mut self) {
@@ -36,11 +41,14 @@ impl Drill {
                 self.apply(index, fault);
             }
         }
-        for (name, _) in Vec::from_iter(self.forgets.extract_if(.., |one| one.1 <= self.now_ms)) {
+        for (name, _) in Vec::from_iter(
+            self.forgets
+                .extract_if(.., |forget| forget.1 <= self.now_ms),
+        ) {
             for peer in 0..self.nodes.len() {
                 if self.nodes[peer].is_up() {
-                    self.on_custody(peer, |it, now| {
-                        it.answer(Question::Forget(name.clone()), now)
+                    self.on_custody(peer, |custody, now| {
+                        custody.respond(PeerRequest::ForgetNode(name.clone()), now)
                     });
                 }
             }
@@ -59,8 +67,9 @@ impl Drill {
     fn crash(&mut self, id: NodeId) {
         if self.nodes[id].phase != Phase::Off {
             // A paused process has written nothing since it was paused.
-            (self.kills).push((id, self.nodes[id].paused_ms.unwrap_or(self.now_ms)));
-            self.books.keep_moving_logs(id, Limit::KilledInMove);
+            self.kills
+                .push((id, self.nodes[id].paused_ms.unwrap_or(self.now_ms)));
+            self.books.keep_moving_wals(id, Limit::KilledInMove);
             self.kill(id);
         }
     }
@@ -69,10 +78,12 @@ impl Drill {
     fn restart_all(&mut self, fault: Fault) {
         // In an outage, they are sometimes late enough for a new node to found the cluster.
         let outage = self.fault(Kind::ReceiverAll, 0);
-        let is_covered = |at_ms: &Ms| outage.is_some_and(|it| at_ms + 12 * SECOND < it.to_ms);
-        let mut joins = self.faults.iter().filter(|one| one.kind == Kind::Join);
-        let join = joins.find(|one| (1..12 * SECOND).contains(&(one.from_ms - self.now_ms)));
-        let from_ms = join.map(|one| one.from_ms + 3 * SECOND).filter(is_covered);
+        let is_covered = |at_ms: &Ms| outage.is_some_and(|fault| at_ms + 12 * SECOND < fault.to_ms);
+        let mut joins = self.faults.iter().filter(|fault| fault.kind == Kind::Join);
+        let join = joins.find(|fault| (1..12 * SECOND).contains(&(fault.from_ms - self.now_ms)));
+        let from_ms = join
+            .map(|fault| fault.from_ms + 3 * SECOND)
+            .filter(is_covered);
         for id in 0..self.nodes.len() {
             if self.nodes[id].phase == Phase::Running {
                 let pause_ms = STEP_MS * self.random.between(4, 100) as Ms;
@@ -86,22 +97,33 @@ impl Drill {
     }
 
     fn apply(&mut self, index: usize, fault: Fault) {
-        let (now_ms, id) = (self.now_ms, fault.node.unwrap_or_default());
-        let (is_first, is_last) = (now_ms == fault.from_ms, now_ms == fault.to_ms);
+        let now_ms = self.now_ms;
+        let id = fault.node.unwrap_or_default();
+        let is_first = now_ms == fault.from_ms;
+        let is_last = now_ms == fault.to_ms;
         let node = &mut self.nodes[id];
         if is_first && matches!(fault.kind, Kind::Kill | Kind::Rename | Kind::Partition) {
-            let records = node.volume.folders.values().flat_map(|it| &it.records);
-            (self.books.absences).push((fault, records.copied().collect()));
+            let records = node
+                .volume
+                .folders
+                .values()
+                .flat_map(|folder| &folder.records);
+            self.books
+                .absences
+                .push((fault, records.copied().collect()));
         }
         match fault.kind {
             // Late discovery has an effect only if the targets change.
             Kind::Targets | Kind::DiscoveryLate if is_first => {
                 self.world.change(&mut self.random, now_ms);
-                (self.books.accounts).resize(self.world.lives.len(), Default::default());
+                self.books
+                    .accounts
+                    .resize(self.world.lives.len(), Default::default());
             }
             Kind::Join if is_first => node.start_ms = Some(now_ms),
             Kind::Leave => {
-                (node.start_ms, node.is_disk_discarded) = (None, true);
+                node.start_ms = None;
+                node.is_disk_discarded = true;
                 if is_first && node.phase == Phase::Off {
                     self.lose_disk(id, true);
                 }
@@ -137,8 +159,8 @@ impl Drill {
             Kind::RestartAll if is_first => self.restart_all(fault),
             // It lasts until the old processes have ended, and a new one has targets.
             Kind::RestartAll if is_last => {
-                let is_back = |one: &Node| one.is_rolled && one.is_ready(now_ms);
-                let is_old = |one: &Node| !one.is_rolled && one.phase != Phase::Off;
+                let is_back = |node: &Node| node.is_rolled && node.is_ready(now_ms);
+                let is_old = |node: &Node| !node.is_rolled && node.phase != Phase::Off;
                 let is_over = self.nodes.iter().any(is_back) && !self.nodes.iter().any(is_old);
                 if !is_over && now_ms - fault.from_ms < PATIENCE_MS {
                     self.faults[index].to_ms += STEP_MS;
@@ -153,7 +175,7 @@ impl Drill {
                         self.reload(id);
                     }
                 }
-                let is_old = |one: &Node| !one.is_rolled && one.phase != Phase::Off;
+                let is_old = |node: &Node| !node.is_rolled && node.phase != Phase::Off;
                 if is_last && self.nodes.iter().any(is_old) {
                     self.faults[index].to_ms += STEP_MS;
                 }
@@ -174,7 +196,8 @@ impl Drill {
         if self.now_ms == fault.from_ms {
             let keeps_name = fault.kind == Kind::Replace && fault.detail.is_multiple_of(2);
             node.number += if keeps_name { 0 } else { NEW_NAME };
-            (node.start_ms, node.is_disk_discarded) = (Some(fault.to_ms), true);
+            node.start_ms = Some(fault.to_ms);
+            node.is_disk_discarded = true;
             node.is_host_gone = fault.kind == Kind::Spot;
             match fault.kind {
                 Kind::Replace => self.terminate(id),
@@ -199,10 +222,10 @@ impl Drill {
                 return true;
             }
         }
-        let is_old = |one: &Node| one.phase != Phase::Off && !one.is_rolled;
+        let is_old = |node: &Node| node.phase != Phase::Off && !node.is_rolled;
         let mut nodes = self.nodes.iter();
         let next =
-            nodes.position(|one| one.phase == Phase::Running && one.is_up() && !one.is_rolled);
+            nodes.position(|node| node.phase == Phase::Running && node.is_up() && !node.is_rolled);
         self.restarting = next.map(|id| (id, self.now_ms));
         if let Some(id) = next {
             self.nodes[id].start_ms = Some(self.now_ms);

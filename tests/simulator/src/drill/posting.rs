@@ -1,7 +1,7 @@
 //! Carries requests to the receiver, directly or through a peer, and the responses back.
 
 use super::node::Process;
-use super::open_log::Posted;
+use super::open_wal::Posted;
 use super::plan::{Kind, Outage};
 use super::setup::address_of;
 use super::{Drill, Ms, STEP_MS, now};
@@ -10,7 +10,7 @@ use ringscrape_remote_write::SendResult;
 use ringscrape_remote_write::post::PosterReply;
 use std::sync::Arc;
 
-/// How long a peer that does not answer holds up a request that was sent through it.
+/// How long a peer that does not respond holds up a request that was sent through it.
 const RELAY_TIMEOUT_MS: Ms = 5_000;
 
 /// A request on its way. It arrives even if its process ends meanwhile.
@@ -52,29 +52,36 @@ impl Drill {
         }
     }
 
-    /// Whether a node's adopted logs miss this step. In a calm outage they only repeat requests.
+    /// Whether a node's adopted WALs miss this step. In a calm outage they only repeat requests.
     pub(super) fn rests(&self, id: NodeId) -> bool {
         self.step_ms > STEP_MS
             && self.now_ms % 20_000 != 0
-            && self.nodes[id].links.values().all(|one| one.is_unreached())
+            && self.nodes[id]
+                .links
+                .values()
+                .all(|way| way.is_unreachable())
     }
 
-    /// Lets a node's logs write and send what is due.
+    /// Lets a node's WALs write and send what is due.
     pub(super) fn send(&mut self, id: NodeId) {
         let mut posted = Vec::new();
         let count = if self.rests(id) { 1 } else { usize::MAX };
-        for log in self.nodes[id].logs.values_mut().take(count) {
-            log.turn(self.now_ms);
-            posted.extend(log.take_posted());
+        for wal in self.nodes[id].wals.values_mut().take(count) {
+            wal.turn(self.now_ms);
+            posted.extend(wal.take_posted());
         }
-        posted.into_iter().for_each(|one| self.post(id, one));
+        posted.into_iter().for_each(|posted| self.post(id, posted));
     }
 
     fn post(&mut self, id: NodeId, posted: Posted) {
-        let (due_ms, node) = (self.now_ms + self.flight_ms(), &self.nodes[id]);
+        let due_ms = self.now_ms + self.flight_ms();
+        let node = &self.nodes[id];
         self.flights.push(Flight {
             from: node.process(),
-            through: (node.links.get(&posted.endpoint.identity)).and_then(|link| link.through()),
+            through: node
+                .links
+                .get(&posted.endpoint.identity)
+                .and_then(|link| link.relay_peer()),
             posted,
             began_ms: self.now_ms,
             due_ms,
@@ -85,7 +92,11 @@ impl Drill {
     /// Moves the requests and responses that are due in this step, and those that follow from them.
     pub(super) fn carry_requests(&mut self) {
         let now_ms = self.now_ms;
-        while let Some(index) = self.flights.iter().position(|one| one.due_ms <= now_ms) {
+        while let Some(index) = self
+            .flights
+            .iter()
+            .position(|flight| flight.due_ms <= now_ms)
+        {
             let mut flight = self.flights.remove(index);
             let Some(result) = flight.result.take() else {
                 flight.due_ms = now_ms + self.flight_ms();
@@ -93,7 +104,7 @@ impl Drill {
                 self.flights.push(flight);
                 continue;
             };
-            flight.posted.answer(PosterReply::Ended {
+            flight.posted.respond(PosterReply::Ended {
                 id: flight.posted.outgoing.request.id,
                 result,
                 elapsed_us: now_ms.abs_diff(flight.began_ms) * 1_000,
@@ -105,14 +116,16 @@ impl Drill {
     }
 
     fn arrive(&mut self, flight: &mut Flight) -> SendResult {
-        let (endpoint, sent) = (&flight.posted.endpoint, &flight.posted.outgoing);
-        let (id, through) = (flight.from.0, flight.through.as_ref());
+        let endpoint = &flight.posted.endpoint;
+        let sent = &flight.posted.outgoing;
+        let id = flight.from.0;
+        let through = flight.through.as_ref();
         let Some(poster) = through.map_or(Some(id), |peer| self.reached(id, peer)) else {
             return SendResult::Failed("the peer cannot be reached".to_owned());
         };
         if through.is_some() && !self.nodes[poster].is_up() {
             flight.due_ms += RELAY_TIMEOUT_MS;
-            return SendResult::Failed("the peer does not answer".to_owned());
+            return SendResult::Failed("the peer does not respond".to_owned());
         }
         let (store, url) = address_of(&endpoint.url);
         let failure = self.failure(poster, (store, url), sent.tenant.as_deref());
@@ -127,7 +140,7 @@ impl Drill {
             let count = sent.request.samples;
             self.note(flight.from.0, format_args!("has {count} samples refused"));
         }
-        let result = match self.loses_answer(poster) {
+        let result = match self.loses_response(poster) {
             true => SendResult::Failed("connection reset".to_owned()),
             false => result,
         };
@@ -152,7 +165,7 @@ impl Drill {
             return Some(unreached());
         }
         let outage = self.fault(Kind::ReceiverAll, id);
-        let outage = outage.filter(|one| one.affects(&self.setup, to, tenant))?;
+        let outage = outage.filter(|fault| fault.affects(&self.setup, to, tenant))?;
         Some(match outage.outage() {
             Outage::Unreached if outage.affects(&self.setup, to, None) => unreached(),
             Outage::Unreached | Outage::RateLimited => status(429, "too many requests"),
@@ -160,15 +173,15 @@ impl Drill {
         })
     }
 
-    /// Whether an answer on its way to node `id` is lost.
-    pub(super) fn loses_answer(&mut self, id: NodeId) -> bool {
-        self.fault(Kind::LostAnswers, id).is_some() && self.random.chance(0.3)
+    /// Whether a response on its way to node `id` is lost.
+    pub(super) fn loses_response(&mut self, id: NodeId) -> bool {
+        self.fault(Kind::LostResponses, id).is_some() && self.random.chance(0.3)
     }
 
     fn note_result(&mut self, id: NodeId, identity: &str, result: &SendResult, is_probe: bool) {
         if let Some(link) = self.nodes[id].links.get_mut(identity) {
             let now_ms = now(self.now_ms).monotonic_ms;
-            link.note(result, is_probe, now_ms, now_ms);
+            link.record_result(result, is_probe, now_ms, now_ms);
         }
     }
 }

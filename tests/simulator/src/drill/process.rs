@@ -1,19 +1,19 @@
-//! Starts a process on its disk, runs its logs, and ends it, like the engine's
+//! Starts a process on its disk, runs its WALs, and ends it, like the engine's
 //! `clustering/{runs,leave,stopping}.rs`.
 
 use super::books::End;
 use super::disk::{Files, Folder, Volume};
 use super::node::{DETECTION_MS, Node, Phase};
-use super::open_log::{OpenLog, set_shard_count};
+use super::open_wal::{OpenWal, set_shard_count};
 use super::plan::Kind;
 use super::shaping::Aggregation;
 use super::shard::{Last, Shard};
 use super::{Drill, Ms, SECOND, START_MS, STEP_MS, now};
 use crate::network::NodeId;
 use ringscrape_config::Destination;
-use ringscrape_custody::{Custody, Earlier, LeaveStage, OwnLog, Run, is_waiting_futile};
-use ringscrape_shard::figures::EndpointFigures;
-use ringscrape_shard::internal::{Commons, Delivery};
+use ringscrape_custody::{Custody, LeaveStage, OwnWal, PreviousRun, Run, is_backlog_unsendable};
+use ringscrape_shard::internal::stats::EndpointStats;
+use ringscrape_shard::internal::{Delivery, SharedDelivery};
 use std::sync::atomic::Ordering::Relaxed;
 
 /// The default of `--remote.flush-deadline`.
@@ -31,7 +31,8 @@ impl Drill {
     }
 
     pub(super) fn start(&mut self, id: NodeId) {
-        let (now_ms, restart) = (self.now_ms, self.restart());
+        let now_ms = self.now_ms;
+        let restart = self.restart();
         let mut node = Node::new(self.nodes[id].number, restart, self.random.next(), now_ms);
         let former = self.nodes[id].name.clone();
         for peer in self.nodes.iter_mut().filter(|_| former != node.name) {
@@ -40,14 +41,15 @@ impl Drill {
             }
         }
         node.start_after(&mut self.nodes[id]);
-        let (shard_count, files) = (self.setup.shard_count(restart), Files::on(&node.volume));
+        let shard_count = self.setup.shard_count(restart);
+        let files = Files::on(&node.volume);
         if let Some(folder) = node.volume.folders.get(&None)
             && folder.shard_count != shard_count
             && self.database.is_some()
         {
             let aggregation =
                 Aggregation::new(node.name.clone(), &node.volume, folder.shard_count, now_ms);
-            OpenLog::open(folder, &Commons::default(), None, now_ms)
+            OpenWal::open(folder, &SharedDelivery::default(), None, now_ms)
                 .catch_up_rules(aggregation, now_ms);
         }
         let folder = node.volume.folders.entry(None).or_insert(Folder {
@@ -59,23 +61,23 @@ impl Drill {
         if !self.is_disk_full(id) {
             set_shard_count(folder, shard_count);
         }
-        let mut log = OpenLog::open(folder, &node.commons, self.long.retention_ms, now_ms);
-        let earlier = Earlier {
+        let mut wal = OpenWal::open(folder, &node.commons, self.long.retention_ms, now_ms);
+        let earlier = PreviousRun {
             fences: folder.fences.clone(),
             moves: node.volume.moves.clone(),
-            ..node.run.earlier()
+            ..node.run.previous_run()
         };
         node.custody = Custody::new(&node.name, folder.shard_count, earlier, now(now_ms));
         let shard_count = folder.shard_count;
         let aggregation =
             |_| Aggregation::new(node.name.clone(), &node.volume, shard_count, now_ms);
-        log.aggregation = self.database.as_ref().map(aggregation);
-        node.logs.insert(None, log);
+        wal.aggregation = self.database.as_ref().map(aggregation);
+        node.wals.insert(None, wal);
         self.nodes[id] = node;
         self.note(id, format_args!("starts"));
         self.configure(id);
-        for log in Vec::from_iter(self.nodes[id].volume.folders.keys().flatten().cloned()) {
-            self.open_adopted(id, &log);
+        for wal in Vec::from_iter(self.nodes[id].volume.folders.keys().flatten().cloned()) {
+            self.open_adopted(id, &wal);
         }
     }
 
@@ -83,31 +85,40 @@ impl Drill {
         self.note(id, format_args!("reloads"));
         self.nodes[id].is_rolled = true;
         self.configure(id);
-        for log in Vec::from_iter(self.nodes[id].logs.keys().flatten().cloned()) {
-            self.connect_adopted(id, &log);
+        for wal in Vec::from_iter(self.nodes[id].wals.keys().flatten().cloned()) {
+            self.connect_adopted(id, &wal);
         }
     }
 
-    /// Gives a node's own log the endpoints of the present configuration.
+    /// Gives a node's own WAL the endpoints of the present configuration.
     fn configure(&mut self, id: NodeId) {
-        let (mut endpoints, is_full) =
-            (self.setup.endpoints(self.restart()), self.is_disk_full(id));
+        let mut endpoints = self.setup.endpoints(self.restart());
+        let is_full = self.is_disk_full(id);
         let node = &mut self.nodes[id];
-        let folder = (node.volume.folders.get_mut(&None)).expect("the log has no folder");
-        Destination::pass_on(&folder.destinations, &mut endpoints);
+        let folder = node
+            .volume
+            .folders
+            .get_mut(&None)
+            .expect("the log has no folder");
+        Destination::assign_identities(&folder.destinations, &mut endpoints);
         let destinations = Destination::of_all(&endpoints);
         if !is_full {
             folder.destinations.clone_from(&destinations);
         }
         node.set_endpoints(&endpoints);
         let jobs_hash = node.jobs.iter().map(|job| job.version.hash).sum();
-        if let Some(own) = &mut node.own_log().aggregation {
-            (own.jobs.all, own.jobs.clustered) = (jobs_hash, jobs_hash);
+        if let Some(own) = &mut node.own_wal().aggregation {
+            own.jobs.all = jobs_hash;
+            own.jobs.clustered = jobs_hash;
         }
         self.on_custody(id, |custody, _| custody.set_endpoints(&endpoints));
-        let (requests, log) = (self.setup.requests_max, self.nodes[id].own_log());
-        log.connect((&endpoints, requests), &mut self.books, self.now_ms);
-        let keys = log.aggregation.as_ref().map(|own| own.rules.keys());
+        let requests = self.setup.requests_max;
+        let wal = self.nodes[id].own_wal();
+        wal.connect(&endpoints, requests, &mut self.books, self.now_ms);
+        let keys = wal
+            .aggregation
+            .as_ref()
+            .map(|aggregation| aggregation.rules.keys());
         self.nodes[id]
             .custody
             .set_result_keys(keys.unwrap_or_default());
@@ -116,32 +127,37 @@ impl Drill {
     /// Tells a node's aggregator what its cluster and its shard know.
     pub(super) fn tell_takeovers(&mut self, id: NodeId) {
         let node = &mut self.nodes[id];
-        if let Some(log) = node
-            .logs
+        if let Some(wal) = node
+            .wals
             .get_mut(&None)
-            .filter(|log| log.aggregation.is_some())
+            .filter(|wal| wal.aggregation.is_some())
         {
-            (log.aggregation.iter_mut()).for_each(|own| own.is_paused = node.shard.is_paused);
+            wal.aggregation
+                .iter_mut()
+                .for_each(|aggregation| aggregation.is_paused = node.shard.is_paused);
             let takeovers = node.custody.takeovers(DETECTION_MS as u64);
-            if takeovers.founded_ms < Ms::MAX {
-                (self.books.starts.entry((id, node.started_ms))).or_insert(self.now_ms);
+            if takeovers.bootstrapped_ms < Ms::MAX {
+                self.books
+                    .starts
+                    .entry((id, node.started_ms))
+                    .or_insert(self.now_ms);
             }
-            log.set_takeovers(takeovers, self.now_ms);
+            wal.set_takeovers(takeovers, self.now_ms);
         }
     }
 
-    pub(super) fn run_logs(&mut self, id: NodeId) {
+    pub(super) fn run_wals(&mut self, id: NodeId) {
         self.tell_takeovers(id);
         self.send(id);
         let node = &mut self.nodes[id];
-        for (log, open) in &mut node.logs {
-            for record in open.take_restored().filter(|_| log.is_none()) {
+        for (wal, open) in &mut node.wals {
+            for record in open.take_restored().filter(|_| wal.is_none()) {
                 let record = &self.books.records[record];
                 node.shard.inherit(Last {
                     target: record.target,
                     timestamp_ms: record.timestamp_ms,
                     series: record.samples,
-                    parcels: None,
+                    snapshots: None,
                 });
             }
         }
@@ -158,11 +174,16 @@ impl Drill {
 
     /// Writes `runs.json`.
     fn save_runs(&mut self, id: NodeId, is_running: bool) {
-        let (now_ms, is_full) = (self.now_ms, self.is_disk_full(id));
+        let now_ms = self.now_ms;
+        let is_full = self.is_disk_full(id);
         let node = &mut self.nodes[id];
-        let (mut links, monotonic_ms) = (node.links.values(), now(now_ms).monotonic_ms);
-        let has_failures = links.any(|link| link.has_failed_within(Run::RECENT_MS, monotonic_ms));
-        let runs = (node.run).saved(is_running, &mut node.custody, has_failures, now(now_ms));
+        let mut links = node.links.values();
+        let monotonic_ms = now(now_ms).monotonic_ms;
+        let has_failures =
+            links.any(|link| link.has_failed_within(Run::RECENT_FAILURE_MS, monotonic_ms));
+        let runs = node
+            .run
+            .to_saved(is_running, &mut node.custody, has_failures, now(now_ms));
         node.are_runs_old = is_full;
         if !is_full {
             node.volume.runs = runs;
@@ -174,26 +195,29 @@ impl Drill {
         let node = &mut self.nodes[id];
         if std::mem::replace(&mut node.phase, Phase::Off) != Phase::Off {
             let ended_ms = node.paused_ms.take().unwrap_or(self.now_ms);
-            let figures = node.logs.values().flat_map(|log| log.figures(ended_ms));
+            let stats = node.wals.values().flat_map(|wal| wal.stats(ended_ms));
             // A process that has only just started does not know its lag.
-            let before = (node.volume.unsent_ms).filter(|_| ended_ms < node.started_ms + BATCH_MS);
-            node.volume.unsent_ms = figures
-                .map(|one| ended_ms - BATCH_MS.max(one.lag_ms as Ms))
-                .chain(before.map(|it| it.0))
+            let before = node
+                .volume
+                .unsent_ms
+                .filter(|_| ended_ms < node.started_ms + BATCH_MS);
+            node.volume.unsent_ms = stats
+                .map(|stats| ended_ms - BATCH_MS.max(stats.lag_ms as Ms))
+                .chain(before.map(|range| range.0))
                 .min()
-                .map(|it| (it, ended_ms));
-            if node.volume.is_full.load(Relaxed) || node.logs.values().any(OpenLog::is_suspended) {
-                // The lag does not tell, because a log that has moved counts as sent.
+                .map(|from_ms| (from_ms, ended_ms));
+            if node.volume.is_full.load(Relaxed) || node.wals.values().any(OpenWal::is_suspended) {
+                // The lag does not tell, because a WAL that has moved counts as sent.
                 let full = self
                     .faults
                     .iter()
-                    .filter(|one| one.kind == Kind::FullDisk && one.from_ms <= ended_ms);
-                let since_ms = full.map(|one| one.from_ms).min().unwrap_or(ended_ms);
+                    .filter(|fault| fault.kind == Kind::FullDisk && fault.from_ms <= ended_ms);
+                let since_ms = full.map(|fault| fault.from_ms).min().unwrap_or(ended_ms);
                 self.books.results_lost.push((since_ms - SECOND, ended_ms));
                 self.books.markers_lost.push((id, ended_ms));
             }
-            for log in std::mem::take(&mut node.logs).into_values() {
-                log.end(&mut self.books, ended_ms);
+            for wal in std::mem::take(&mut node.wals).into_values() {
+                wal.end(&mut self.books, ended_ms);
             }
             if self.is_disk_full(id) || self.nodes[id].are_runs_old {
                 self.books.ends_on_full_disk_ms.push(self.now_ms);
@@ -203,7 +227,7 @@ impl Drill {
         }
     }
 
-    /// Replaces the disk of a node that is off. After a planned stop, only the logs that the node
+    /// Replaces the disk of a node that is off. After a planned stop, only the WALs that the node
     /// has warned of may be lost with it.
     pub(super) fn lose_disk(&mut self, id: NodeId, was_killed: bool) {
         let node = &mut self.nodes[id];
@@ -216,25 +240,25 @@ impl Drill {
                 .results_lost
                 .push(node.volume.unsent_ms.unwrap_or((START_MS, self.now_ms)));
         }
-        for (log, folder) in std::mem::replace(&mut node.volume, empty).folders {
-            // The results in a killed node's own log are ended by its peers.
-            if was_killed && log.is_some() || node.not_adopted.contains(&log) {
+        for (wal, folder) in std::mem::replace(&mut node.volume, empty).folders {
+            // The results in a killed node's own WAL are ended by its peers.
+            if was_killed && wal.is_some() || node.not_adopted.contains(&wal) {
                 let writer = folder
                     .records
                     .first()
-                    .map_or(id, |it| self.books.records[*it].node);
+                    .map_or(id, |record| self.books.records[*record].node);
                 self.books.markers_lost.push((writer, self.now_ms));
             }
             for attempt in &folder.pushes {
                 self.books.pushes[*attempt].is_destroyed |=
-                    was_killed || node.not_adopted.contains(&log);
+                    was_killed || node.not_adopted.contains(&wal);
             }
             if was_killed {
                 self.books.destroy(folder.records, End::DiskLost);
-            } else if node.not_adopted.contains(&log) {
+            } else if node.not_adopted.contains(&wal) {
                 self.books.destroy(folder.records, End::NotAdopted);
             }
-            if node.not_adopted.contains(&log) {
+            if node.not_adopted.contains(&wal) {
                 self.forgets
                     .push((node.name.clone(), self.now_ms + 15 * SECOND));
             }
@@ -253,20 +277,23 @@ impl Drill {
 
     /// Advances a planned leave.
     pub(super) fn leave(&mut self, id: NodeId) {
-        let (now_ms, node) = (self.now_ms, &mut self.nodes[id]);
+        let now_ms = self.now_ms;
+        let node = &mut self.nodes[id];
         let is_futile = |node: &Node| {
-            is_waiting_futile(
-                &EndpointFigures::states(node.logs[&None].figures(now_ms)),
+            is_backlog_unsendable(
+                &EndpointStats::states(node.wals[&None].stats(now_ms)),
                 now_ms,
             )
         };
         match node.phase {
             Phase::Leaving => {
-                let rules = node.own_log().aggregation.as_ref();
-                let owes_inputs = rules.is_some_and(|own| own.aggregator.owes_inputs(now_ms));
+                let rules = node.own_wal().aggregation.as_ref();
+                let owes_inputs = rules
+                    .is_some_and(|aggregation| aggregation.aggregator.has_open_promises(now_ms));
                 let is_futile = (!owes_inputs && !node.shard.has_ending()).then(|| is_futile(node));
-                let stage =
-                    (node.custody).leave_stage(node.state.timeline(), is_futile, now(now_ms));
+                let stage = node
+                    .custody
+                    .leave_stage(node.state.timeline(), is_futile, now(now_ms));
                 if let LeaveStage::Over | LeaveStage::Overdue = stage {
                     let left_ms = node.custody.flush_left_ms(now(now_ms));
                     self.stop_shards(id, now_ms + left_ms.unwrap_or(0) as Ms);
@@ -274,8 +301,8 @@ impl Drill {
             }
             Phase::Stopping(until_ms) => {
                 let is_over =
-                    now_ms >= until_ms || node.own_log().may_stop(now_ms) || is_futile(node);
-                if is_over && !node.own_log().awaits_results() {
+                    now_ms >= until_ms || node.own_wal().may_stop(now_ms) || is_futile(node);
+                if is_over && !node.own_wal().awaits_results() {
                     self.depart(id);
                 }
             }
@@ -285,8 +312,8 @@ impl Drill {
                 self.kill(id);
                 if self.nodes[id].is_disk_discarded {
                     self.lose_disk(id, false);
-                    let stop = self.books.stops.iter().rfind(|it| it.0 == id);
-                    let stop = stop.filter(|it| self.all_stopped().contains(&it.1));
+                    let stop = self.books.stops.iter().rfind(|stop| stop.0 == id);
+                    let stop = stop.filter(|last_stop| self.all_stopped().contains(&last_stop.1));
                     self.books.inputs_lost.extend(stop);
                 }
             }
@@ -297,42 +324,49 @@ impl Drill {
     fn stop_shards(&mut self, id: NodeId, until_ms: Ms) {
         self.note(id, format_args!("stops"));
         self.books.stops.push((id, self.now_ms));
-        // The checkpoint is saved now, even if the disk has room again before the process ends.
+        // The checkpoint is saved now, even if the disk has space again before the process ends.
         if self.is_disk_full(id) {
             self.books.inputs_lost.push((id, self.now_ms));
         }
         let node = &mut self.nodes[id];
         node.phase = Phase::Stopping(until_ms);
-        node.run.stop(node.state.timeline());
+        node.run.record_stop(node.state.timeline());
         node.custody.stop_adopting();
         self.on_shard(id, Shard::stop);
-        self.nodes[id].own_log().stop_feeding(self.now_ms);
-        for log in self.nodes[id].logs.values_mut() {
-            log.each(Delivery::flush);
+        self.nodes[id].own_wal().stop_feeding(self.now_ms);
+        for wal in self.nodes[id].wals.values_mut() {
+            wal.each(Delivery::flush);
         }
         self.send(id);
-        for log in Vec::from_iter(self.nodes[id].logs.keys().skip(1).cloned()) {
-            self.close_log(id, &log);
+        for wal in Vec::from_iter(self.nodes[id].wals.keys().skip(1).cloned()) {
+            self.close_wal(id, &wal);
         }
     }
 
     fn depart(&mut self, id: NodeId) {
-        let aggregation = self.nodes[id].own_log().aggregation.as_ref();
-        let kept = aggregation.map_or_else(Vec::new, |own| own.rules.keys().0);
-        self.close_log(id, &None);
+        let aggregation = self.nodes[id].own_wal().aggregation.as_ref();
+        let kept = aggregation.map_or_else(Vec::new, |aggregation| aggregation.rules.keys().0);
+        self.close_wal(id, &None);
         self.nodes[id].adopters = self.adopters();
         let node = &mut self.nodes[id];
         let folder = &node.volume.folders[&None];
-        let lacks = |name: &str| folder.lacking.iter().any(|one| one == name);
-        let manifests = |id: &str| {
-            (node.custody).manifests(id, lacks, folder.destinations.clone(), now(self.now_ms))
+        let lacks = |name: &str| {
+            folder
+                .unacknowledged
+                .iter()
+                .any(|identity| identity == name)
         };
-        let is_needed = !folder.lacking.is_empty() || !manifests("")[""].endpoints.is_empty();
-        let own = is_needed.then(|| OwnLog {
+        let manifests = |id: &str| {
+            node.custody
+                .manifests(id, lacks, folder.destinations.clone(), now(self.now_ms))
+        };
+        let is_needed =
+            !folder.unacknowledged.is_empty() || !manifests("")[""].endpoints.is_empty();
+        let own = is_needed.then(|| OwnWal {
             id: format!("{:016x}", self.random.next()),
-            kept,
+            retained_keys: kept,
         });
-        node.manifests = manifests(own.as_ref().map_or("", |own| &own.id));
+        node.manifests = manifests(own.as_ref().map_or("", |wal| &wal.id));
         node.phase = Phase::Departing(Some(node.custody.depart(own, now(self.now_ms))));
         self.on_custody(id, |_, _| {});
     }

@@ -19,10 +19,10 @@ const INTERVAL_MS: Ms = 2 * SECOND;
 const SAMPLES_MAX: Ms = 4;
 const TIMEOUT_MS: Ms = 5 * SECOND;
 const RETRY_MS: Ms = SECOND / 2;
-const ANSWERS_LOST: f64 = 0.15;
+const RESPONSES_LOST: f64 = 0.15;
 
-/// Where a shard puts its answer.
-pub(super) type Answer = Rc<RefCell<Option<Result<(), Refusal>>>>;
+/// Where a shard puts its response.
+pub(super) type PushOutcome = Rc<RefCell<Option<Result<(), Refusal>>>>;
 
 /// One attempt at a request.
 #[derive(Debug)]
@@ -30,7 +30,7 @@ pub(super) struct Attempt {
     pub(super) node: NodeId,
     pub(super) sent_ms: Ms,
     pub(super) times_ms: Range<Ms>,
-    answers: Vec<Answer>,
+    responses: Vec<PushOutcome>,
     /// Whether a disk that had it was lost or thrown away.
     pub(super) is_destroyed: bool,
 }
@@ -38,7 +38,9 @@ pub(super) struct Attempt {
 impl Attempt {
     /// Whether the node has said 204, even if the sender has not heard that.
     pub(super) fn is_acknowledged(&self) -> bool {
-        self.answers.iter().all(|one| *one.borrow() == Some(Ok(())))
+        self.responses
+            .iter()
+            .all(|response| *response.borrow() == Some(Ok(())))
     }
 
     pub(super) fn samples(&self) -> impl Iterator<Item = Sample> {
@@ -95,23 +97,26 @@ impl Pusher {
 
 impl Drill {
     pub(super) fn push(&mut self, id: NodeId) {
-        let (now_ms, node) = (self.now_ms, &mut self.nodes[id]);
+        let now_ms = self.now_ms;
+        let node = &mut self.nodes[id];
         let is_running = node.is_up() && node.phase == Phase::Running;
         if is_running && node.relay.is_none() && node.is_ready(now_ms) {
             node.relay = Some(Box::default());
-            self.on_custody(id, Custody::follow_moved);
+            self.on_custody(id, Custody::wait_for_moved_wals);
         }
-        let (pusher, node) = (&mut self.pushers[id], &mut self.nodes[id]);
+        let pusher = &mut self.pushers[id];
+        let node = &mut self.nodes[id];
         let is_over = |at: &mut usize| {
             self.books.pushes[*at]
-                .answers
+                .responses
                 .iter()
-                .all(|one| one.borrow().is_some())
+                .all(|response| response.borrow().is_some())
         };
         if let Some(attempt) = pusher.in_flight.take_if(is_over) {
             pusher.due_ms = now_ms + RETRY_MS;
-            if self.books.pushes[attempt].is_acknowledged() && !self.random.chance(ANSWERS_LOST) {
-                (pusher.times_ms.start, pusher.due_ms) = (pusher.times_ms.end, now_ms);
+            if self.books.pushes[attempt].is_acknowledged() && !self.random.chance(RESPONSES_LOST) {
+                pusher.times_ms.start = pusher.times_ms.end;
+                pusher.due_ms = now_ms;
             }
         }
         if pusher.times_ms.is_empty() {
@@ -119,7 +124,7 @@ impl Drill {
             pusher.times_ms.end += INTERVAL_MS * count.min(SAMPLES_MAX);
         }
         let is_due = is_running && now_ms >= pusher.due_ms && !pusher.times_ms.is_empty();
-        let (true, Some(relay), Some(log)) = (is_due, &mut node.relay, node.logs.get_mut(&None))
+        let (true, Some(relay), Some(wal)) = (is_due, &mut node.relay, node.wals.get_mut(&None))
         else {
             return;
         };
@@ -127,13 +132,18 @@ impl Drill {
             node: id,
             sent_ms: now_ms,
             times_ms: pusher.times_ms.clone(),
-            answers: Vec::new(),
+            responses: Vec::new(),
             is_destroyed: false,
         };
-        attempt.answers = log.push(&attempt.push(), relay, &node.endpoints, now_ms);
+        attempt.responses = wal.push(&attempt.push(), relay, &node.endpoints, now_ms);
         let number = self.books.pushes.len();
         self.books.pushes.push(attempt);
-        (node.volume.folders.get_mut(&None).into_iter()).for_each(|own| own.pushes.push(number));
-        (pusher.in_flight, pusher.due_ms) = (Some(number), now_ms + TIMEOUT_MS);
+        node.volume
+            .folders
+            .get_mut(&None)
+            .into_iter()
+            .for_each(|folder| folder.pushes.push(number));
+        pusher.in_flight = Some(number);
+        pusher.due_ms = now_ms + TIMEOUT_MS;
     }
 }

@@ -3,7 +3,7 @@
 use super::Ms;
 use super::setup::Entry;
 use super::targets::{SERIES_NAMES, tenant_of};
-use ringscrape_remote_write::internal::Outgoing;
+use ringscrape_remote_write::internal::OutgoingRequest;
 use ringscrape_remote_write::{Compression, Message, Request};
 use ringscrape_wire::write_request::{self, Series};
 use std::cell::RefCell;
@@ -67,7 +67,8 @@ impl Store {
 
     /// The index of the series' sample with this timestamp, or else of the next.
     pub(super) fn search(&self, series: SeriesId, at_ms: Ms) -> Result<usize, usize> {
-        (self.samples(series)).binary_search_by_key(&at_ms, |one| one.timestamp_ms)
+        self.samples(series)
+            .binary_search_by_key(&at_ms, |stored| stored.timestamp_ms)
     }
 
     pub(super) fn value(&self, series: SeriesId, at_ms: Ms) -> Option<u64> {
@@ -82,10 +83,15 @@ impl Store {
     }
 
     /// Stores all samples of a request to this URL, or none. The error is the text of a 400.
-    pub(super) fn take(&mut self, url: usize, sent: &Outgoing, now_ms: Ms) -> Result<(), &str> {
+    pub(super) fn take(
+        &mut self,
+        url: usize,
+        sent: &OutgoingRequest,
+        now_ms: Ms,
+    ) -> Result<(), &str> {
         let samples = samples_of(&sent.request);
         for (series, ..) in &samples {
-            let tenant = (self.entry.has_tenants).then(|| tenant_of(series.instance));
+            let tenant = self.entry.has_tenants.then(|| tenant_of(series.instance));
             if sent.tenant.as_deref() != tenant
                 || *self.urls.entry(series.instance).or_insert(url) != url
             {
@@ -114,8 +120,11 @@ impl Store {
     /// samples out of order is longer than any run.
     fn add(&mut self, sample: Sample, stored_ms: Ms) -> Result<Option<usize>, &'static str> {
         let (series, timestamp_ms, bits) = sample;
-        let (place, all) = (self.search(series, timestamp_ms), self.samples(series));
-        let is_old = all.last().is_some_and(|it| timestamp_ms < it.timestamp_ms);
+        let place = self.search(series, timestamp_ms);
+        let all = self.samples(series);
+        let is_old = all
+            .last()
+            .is_some_and(|stored| timestamp_ms < stored.timestamp_ms);
         match place {
             _ if is_old && !self.entry.is_fresh_first => Err("out of order sample"),
             Ok(index) if is_old || all[index].bits == bits => Ok(None),
@@ -155,7 +164,9 @@ fn decompress(request: &Request) -> Option<Vec<u8>> {
 
 pub(super) fn series_of(request: &Request) -> Vec<Series> {
     let body = decompress(request).expect("a request is damaged");
-    (write_request::decode(&body).expect("a request is malformed")).series
+    write_request::decode(&body)
+        .expect("a request is malformed")
+        .series
 }
 
 fn samples_of(request: &Request) -> Vec<Sample> {
@@ -166,11 +177,13 @@ fn samples_of(request: &Request) -> Vec<Sample> {
         ..
     } in series_of(request)
     {
-        let label = |name| Some(labels.iter().find(|one| one.0 == name)?.1.as_str());
+        let label = |name| Some(labels.iter().find(|label| label.0 == name)?.1.as_str());
         if label("__name__") == Some("ringscrape_canary") {
             continue;
         }
-        let name = (SERIES_NAMES.iter()).position(|name| Some(*name) == label("__name__"));
+        let name = SERIES_NAMES
+            .iter()
+            .position(|name| Some(*name) == label("__name__"));
         let instance = label("instance").and_then(|text| text.parse().ok());
         let series = SeriesId {
             instance: instance.expect("no such instance"),

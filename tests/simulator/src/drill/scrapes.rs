@@ -1,10 +1,10 @@
-//! Turns the drill's records into the scrapes that the real log takes.
+//! Turns the drill's records into the scrapes that the real WAL takes.
 
 use super::books::{Record, RecordId};
 use super::pages::{self, AUTOMATIC_NAMES, EXPOSED};
 use super::targets::{AUTOMATIC, SERIES_NAMES, Series, Target, tenant_of};
-use ringscrape_config::Endpoint;
-use ringscrape_model::division::Division;
+use ringscrape_config::EndpointConfig;
+use ringscrape_model::division::SeriesDivision;
 use ringscrape_wal::definition::{self, Block, BlockEntry, BlockLabels, Hole, Layout, Route, Run};
 use ringscrape_wal::scrape::{OptionalColumns, Scrape, SideTimestamp};
 use std::collections::BTreeMap;
@@ -32,7 +32,7 @@ impl Scrapes {
             blocks: [3, 4].map(|count| block(&SERIES_NAMES, count)),
             pages: [3, 4].map(|count| {
                 [
-                    block(&EXPOSED.map(|it| it.0), count),
+                    block(&EXPOSED.map(|metric| metric.0), count),
                     block(&AUTOMATIC_NAMES, count),
                 ]
             }),
@@ -42,11 +42,12 @@ impl Scrapes {
         }
     }
 
-    pub(super) fn set_endpoints(&mut self, endpoints: &[Arc<Endpoint>]) {
-        let mut identities = Vec::from_iter(endpoints.iter().map(|one| one.identity.as_str()));
-        self.is_shaped = endpoints.iter().any(|one| one.shaping().is_some());
+    pub(super) fn set_endpoints(&mut self, endpoints: &[Arc<EndpointConfig>]) {
+        let mut identities =
+            Vec::from_iter(endpoints.iter().map(|endpoint| endpoint.identity.as_str()));
+        self.is_shaped = endpoints.iter().any(|endpoint| endpoint.shaping.is_some());
         let division = endpoints.first().filter(|_| self.is_shaped);
-        let division = division.and_then(|one| Division::route_entry(one));
+        let division = division.and_then(|endpoint| SeriesDivision::route_entry(endpoint));
         identities.extend(division.as_deref());
         identities.sort_unstable();
         self.route = Route::new(identities);
@@ -59,7 +60,9 @@ impl Scrapes {
         }
         let target = &record.target;
         let block = &self.blocks[usize::from(target.is_relabelled)];
-        let layout = (self.layouts.entry((target.is_relabelled, record.samples)))
+        let layout = self
+            .layouts
+            .entry((target.is_relabelled, record.samples))
             .or_insert_with(|| Layout::new(runs(block, record.samples)));
         let known = self.targets.entry(target.key);
         Scrape {
@@ -75,16 +78,20 @@ impl Scrapes {
 
     /// The samples are those of `pages`.
     fn of_page(&mut self, id: RecordId, record: &Record) -> Scrape {
-        let (target, timestamp_ms) = (&record.target, record.timestamp_ms);
+        let target = &record.target;
+        let timestamp_ms = record.timestamp_ms;
         let [exposed, automatic] = &self.pages[usize::from(target.is_relabelled)];
         let runs_of = |series: Series, is_wanted: &dyn Fn(usize) -> bool| {
             let names = pages::names(series).filter(|name| is_wanted(*name));
             let runs = names.map(|name| run(exposed, name as u32, 1));
             Box::from_iter(runs.chain((series & AUTOMATIC != 0).then(|| run(automatic, 0, 2))))
         };
-        let layout = (self.layouts.entry((target.is_relabelled, record.samples)))
+        let layout = self
+            .layouts
+            .entry((target.is_relabelled, record.samples))
             .or_insert_with(|| Layout::new(runs_of(record.samples, &|_| true)));
-        let (mut values, mut sides) = (Vec::new(), OptionalColumns::default());
+        let mut values = Vec::new();
+        let mut sides = OptionalColumns::default();
         for (index, name) in (0..).zip(pages::names(record.samples)) {
             let sample = pages::exposed(target.instance, name, timestamp_ms);
             values.push(sample.value);
@@ -115,7 +122,8 @@ impl Scrapes {
 }
 
 fn define(target: &Target) -> Arc<definition::Target> {
-    let (instance, job) = (target.instance.to_string(), target.job().to_string());
+    let instance = target.instance.to_string();
+    let job = target.job().to_string();
     let values = [&instance, &job, tenant_of(target.instance), "2"];
     let labels = LABELS.into_iter().zip(values);
     let labels = labels.take(3 + usize::from(target.is_relabelled));
@@ -129,13 +137,16 @@ fn runs(block: &Arc<Block>, series: Series) -> Box<[Run]> {
 }
 
 fn run(block: &Arc<Block>, from: u32, len: u32) -> Run {
-    let (block, to) = (block.clone(), from + len);
+    let block = block.clone();
+    let to = from + len;
     Run { block, from, to }
 }
 
 /// Series with these names, and then this many of the target's labels.
 fn block(names: &[&str], label_count: u16) -> Arc<Block> {
-    let (mut bytes, mut entries, mut holes) = (Vec::new(), Vec::new(), Vec::new());
+    let mut bytes = Vec::new();
+    let mut entries = Vec::new();
+    let mut holes = Vec::new();
     for name in names {
         bytes.extend([0x0a, 12 + name.len() as u8, 0x0a, 8]);
         bytes.extend(b"__name__");

@@ -2,7 +2,7 @@
 
 use super::plan::{Change, Fault};
 use crate::random::Random;
-use ringscrape_config::{Config, Endpoint};
+use ringscrape_config::{Config, EndpointConfig};
 use std::fmt::Write as _;
 use std::path::Path;
 use std::sync::Arc;
@@ -46,7 +46,8 @@ impl Setup {
     pub(super) fn draw(random: &mut Random) -> Self {
         let count = 1 + usize::from(random.chance(0.2));
         let entry = |_| {
-            let (has_tenants, has_urls) = (random.chance(0.3), random.chance(0.2));
+            let has_tenants = random.chance(0.3);
+            let has_urls = random.chance(0.2);
             Entry {
                 has_tenants,
                 has_urls,
@@ -81,16 +82,18 @@ impl Setup {
 
     /// The number of shards of a process that starts after the `restart`, or before any.
     pub(super) fn shard_count(&self, restart: Option<Fault>) -> usize {
-        (self.shard_count - 1 + restart.map_or(0, |one| one.more_shards())) % 3 + 1
+        (self.shard_count - 1 + restart.map_or(0, |fault| fault.more_shards())) % 3 + 1
     }
 
     /// The endpoints of such a process. The restart changes the first entry.
-    pub(super) fn endpoints(&self, restart: Option<Fault>) -> Vec<Arc<Endpoint>> {
+    pub(super) fn endpoints(&self, restart: Option<Fault>) -> Vec<Arc<EndpointConfig>> {
         let mut text = "remote_write:\n".to_owned();
         for (store, entry) in self.entries.iter().enumerate() {
-            let change = restart.filter(|_| store == 0).and_then(|one| one.change());
+            let change = restart
+                .filter(|_| store == 0)
+                .and_then(|fault| fault.change());
             // New URLs would share the series anew, which one store for all cannot tell apart.
-            let change = change.filter(|it| *it != Change::Url || !entry.has_urls);
+            let change = change.filter(|change| *change != Change::Url || !entry.has_urls);
             entry.write(store, change, &mut text);
             if self.changes_rules {
                 let label = restart.map_or("old", |_| "new");
@@ -100,7 +103,7 @@ impl Setup {
             text.extend(self.shaping.iter().flat_map(|line| ["  ", line, "\n"]));
         }
         let config = Config::parse(Path::new("drill.yml"), &text, &|_| None);
-        config.expect("the configuration is invalid").remote_write
+        config.expect("the configuration is invalid").endpoints()
     }
 }
 

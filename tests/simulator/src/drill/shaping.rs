@@ -4,12 +4,13 @@ use super::Ms;
 use super::disk::Volume;
 use crate::random::Random;
 use ringscrape_aggregation::{
-    Aggregator, Checkpoints, Damaged, Earlier, Intake, JobHashes, Node, Rules, Takeovers,
+    Aggregator, Checkpoints, DamagedCheckpoint, Intake, JobHashes, Node, PreviousRules, Rules,
+    Takeovers,
 };
 use ringscrape_assignment::shard_of;
 use ringscrape_config::read_aggregation_rule;
 use ringscrape_model::relabel::shaping::Output;
-use ringscrape_shard::internal::aggregating::Scraping;
+use ringscrape_shard::internal::aggregating::ScrapeStatus;
 use std::cell::RefCell;
 use std::collections::BTreeMap;
 use std::io::{self, Write};
@@ -21,7 +22,8 @@ use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 /// default, it sends the series that no rule matches, even without downsampling.
 pub(super) fn draw(random: &mut Random, keeps_unmatched: bool) -> Vec<String> {
     let mut pick = |count: usize| random.below(count as u64) as usize;
-    let (first, mut rules) = (pick(5), Vec::new());
+    let first = pick(5);
+    let mut rules = Vec::new();
     for index in 0..1 + pick(2) {
         let seconds = [1, 3, 4, 6, 10][(first + index) % 5];
         let names = ["counter", "gauge", "passing", "counter|passing"][pick(4)];
@@ -51,7 +53,8 @@ pub(super) fn draw(random: &mut Random, keeps_unmatched: bool) -> Vec<String> {
         ));
     }
     let downsampling_s = [0, 0, 5, 12][pick(4)];
-    let (rules, drops) = (rules.join(", "), downsampling_s == 0 && !keeps_unmatched);
+    let rules = rules.join(", ");
+    let drops = downsampling_s == 0 && !keeps_unmatched;
     vec![
         format!("aggregation: {{drop_input: {drops}, rules: [{rules}]}}"),
         format!("downsampling_interval: {downsampling_s}s"),
@@ -66,13 +69,18 @@ pub(super) struct CheckpointFiles {
 }
 
 impl CheckpointFiles {
-    pub(super) fn earlier(&mut self) -> Earlier {
-        Earlier::load(self, read_aggregation_rule)
+    pub(super) fn earlier(&mut self) -> PreviousRules {
+        PreviousRules::load(self, read_aggregation_rule)
     }
 }
 
 impl Checkpoints for CheckpointFiles {
-    fn load(&mut self, _: &str, file: u64, read: &mut dyn FnMut(&[u8]) -> Result<(), Damaged>) {
+    fn load(
+        &mut self,
+        _: &str,
+        file: u64,
+        read: &mut dyn FnMut(&[u8]) -> Result<(), DamagedCheckpoint>,
+    ) {
         if let Some(bytes) = self.files.borrow().get(&file) {
             read(bytes).expect("a checkpoint cannot be read");
         }
@@ -86,7 +94,9 @@ impl Checkpoints for CheckpointFiles {
     ) -> bool {
         let mut bytes = Vec::new();
         let is_saved = !self.is_full.load(Relaxed) && write(&mut bytes).is_ok();
-        (self.files.borrow_mut()).extend(is_saved.then_some((file, bytes)));
+        self.files
+            .borrow_mut()
+            .extend(is_saved.then_some((file, bytes)));
         is_saved
     }
 
@@ -106,7 +116,7 @@ pub(super) struct Aggregation {
     pub(super) takeovers: Option<Takeovers>,
     /// Whether scraping is paused.
     pub(super) is_paused: bool,
-    /// The earliest time for its next question.
+    /// The earliest time for its next request.
     pub(super) ask_ms: Ms,
 }
 
@@ -119,7 +129,7 @@ impl Aggregation {
         };
         Self {
             rules: Rules::new(Node { name, is_clustered }, files.earlier()),
-            aggregator: Aggregator::new((shard_count, shard_of), is_clustered, now_ms),
+            aggregator: Aggregator::new(shard_count, shard_of, is_clustered, now_ms),
             jobs: JobHashes::default(),
             files,
             takeovers: None,
@@ -135,7 +145,7 @@ pub(super) struct Instant<'a> {
     pub(super) begun_ms: Option<Ms>,
 }
 
-impl Scraping for Instant<'_> {
+impl ScrapeStatus for Instant<'_> {
     fn intake(&self) -> &Intake {
         self.intake
     }

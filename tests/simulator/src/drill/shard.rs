@@ -3,7 +3,7 @@
 
 use super::Ms;
 use super::books::{Books, Record, RecordId};
-use super::open_log::OpenLog;
+use super::open_wal::OpenWal;
 use super::targets::{AUTOMATIC, INTERVAL_MS, Series, Target};
 use crate::network::NodeId;
 use ringscrape_assignment::{Ending, OwnSlots, Until};
@@ -19,7 +19,7 @@ pub(super) struct Last {
     pub(super) timestamp_ms: Ms,
     pub(super) series: Series,
     /// An index into `Books::handovers`.
-    pub(super) parcels: Option<usize>,
+    pub(super) snapshots: Option<usize>,
 }
 
 #[derive(Debug)]
@@ -63,8 +63,8 @@ pub(super) struct Io<'a> {
     pub(super) node: NodeId,
     pub(super) now_ms: Ms,
     pub(super) are_targets_up: bool,
-    pub(super) log: &'a mut OpenLog,
-    /// The records in the log's folder.
+    pub(super) wal: &'a mut OpenWal,
+    /// The records in the WAL's folder.
     pub(super) logged: &'a mut Vec<RecordId>,
     pub(super) books: &'a mut Books,
 }
@@ -86,29 +86,29 @@ impl Io<'_> {
         }
     }
 
-    /// Gives aggregation the parcels of a handover.
+    /// Gives aggregation the snapshots of a handover.
     fn receive(&mut self, last: &Last, is_assigned: bool) {
-        if let Some(handover) = last.parcels.map(|index| &self.books.handovers[index]) {
-            (self.log).tell(last.target.key, |it, log| {
-                it.receive(handover, is_assigned, log, self.now_ms)
+        if let Some(handover) = last.snapshots.map(|index| &self.books.handovers[index]) {
+            self.wal.tell(last.target.key, |intake, wal| {
+                intake.receive_handover(handover, is_assigned, wal, self.now_ms)
             });
         }
     }
 
     fn note_removal(&mut self, key: u64, end_ms: Ms) {
-        self.log.tell(key, |intake, log| {
-            intake.remove((key, end_ms, false), log, self.now_ms)
+        self.wal.tell(key, |intake, wal| {
+            intake.remove((key, end_ms, false), wal, self.now_ms)
         });
     }
 
     fn forget(&mut self, key: u64) {
-        self.log
-            .tell(key, |it, log| it.forget(key, log, self.now_ms));
+        self.wal
+            .tell(key, |intake, wal| intake.forget(key, wal, self.now_ms));
     }
 
     fn append(&mut self, record: Record) {
         let id = self.books.add(record);
-        self.log.append(id, &self.books.records[id]);
+        self.wal.append(id, &self.books.records[id]);
         self.logged.push(id);
     }
 }
@@ -118,15 +118,15 @@ impl Io<'_> {
 pub(super) struct Shard {
     entries: Vec<Entry>,
     due_ms: Ms,
-    /// Whether scraping waits for a peer's answer after a pause.
+    /// Whether scraping waits for a peer's response after a pause.
     pub(super) is_paused: bool,
-    /// The last scrapes from the log of earlier runs and from previous owners, by key.
+    /// The last scrapes from the WAL of earlier runs and from previous owners, by key.
     inherited: BTreeMap<u64, Last>,
     /// The last scrapes that were handed over, with their targets' next slots, by key.
     sent: BTreeMap<u64, (Last, Ms)>,
     /// The next slots of the targets that were removed after their handovers, by key.
     unmarked: BTreeMap<u64, Ms>,
-    /// The last scrapes of targets that leave, until they have their parcels.
+    /// The last scrapes of targets that leave, until they have their snapshots.
     unfinished: Vec<(Arc<str>, Last)>,
     /// Those that have them, with their new owners.
     pub(super) outgoing: Vec<(Arc<str>, Arc<Scrape>)>,
@@ -134,21 +134,23 @@ pub(super) struct Shard {
 
 impl Shard {
     fn find(&self, key: u64) -> Option<usize> {
-        self.entries.iter().position(|one| one.target.key == key)
+        self.entries
+            .iter()
+            .position(|entry| entry.target.key == key)
     }
 
     pub(super) fn is_scraped_here(&self, key: u64, now_ms: Ms) -> bool {
         let entry = self.find(key).map(|index| &self.entries[index]);
-        entry.is_some_and(|one| {
-            one.from_ms <= now_ms && matches!(one.lifecycle, Lifecycle::Assigned(_))
+        entry.is_some_and(|entry| {
+            entry.from_ms <= now_ms && matches!(entry.lifecycle, Lifecycle::Assigned(_))
         })
     }
 
     /// Whether any target's assignment is about to end.
     pub(super) fn has_ending(&self) -> bool {
-        let is_ending = |one: &Entry| {
+        let is_ending = |entry: &Entry| {
             matches!(
-                one.lifecycle,
+                entry.lifecycle,
                 Lifecycle::Assigned(Some(_)) | Lifecycle::Leaving(_)
             )
         };
@@ -160,8 +162,8 @@ impl Shard {
     /// The numbers of targets whose last scrape succeeded, and failed.
     pub(super) fn up_and_down(&self) -> (u64, u64) {
         let entries = self.entries.iter();
-        let kept = entries.filter(|one| !matches!(one.lifecycle, Lifecycle::Removed(_)));
-        let scraped = kept.filter_map(|one| one.last);
+        let kept = entries.filter(|entry| !matches!(entry.lifecycle, Lifecycle::Removed(_)));
+        let scraped = kept.filter_map(|entry| entry.last);
         scraped.fold((0, 0), |(up, down), last| match last.series {
             AUTOMATIC => (up, down + 1),
             _ => (up + 1, down),
@@ -184,10 +186,10 @@ impl Shard {
         let entry = self
             .find(last.target.key)
             .map(|index| &mut self.entries[index]);
-        let entry = entry.filter(|one| !matches!(one.lifecycle, Lifecycle::Leaving(_)));
+        let entry = entry.filter(|entry| !matches!(entry.lifecycle, Lifecycle::Leaving(_)));
         io.receive(&last, entry.is_some());
         if let Some(entry) = entry {
-            entry.continues |= last.parcels.is_some();
+            entry.continues |= last.snapshots.is_some();
             if let Lifecycle::Removed(end_ms) = entry.lifecycle {
                 io.note_removal(entry.target.key, end_ms);
             }
@@ -195,9 +197,9 @@ impl Shard {
         self.inherit(last);
     }
 
-    /// Lets the handovers go that have got their parcels.
+    /// Lets the handovers go that have got their snapshots.
     pub(super) fn finish_handovers(&mut self, io: &mut Io<'_>) {
-        for scrape in io.log.take_handovers(io.now_ms) {
+        for scrape in io.wal.take_handovers(io.now_ms) {
             let is_its = |(_, last): &(_, Last)| last.target.key == scrape.target.key;
             if let Some(index) = self.unfinished.iter().position(is_its) {
                 self.outgoing
@@ -210,23 +212,28 @@ impl Shard {
         let slots = last.target.slots();
         let next_ms = slots.time_ms(slots.number_from(until_ms));
         let sent = Last {
-            parcels: None,
+            snapshots: None,
             ..last
         };
         self.sent.insert(last.target.key, (sent, next_ms));
-        (io.books.handed).insert((last.target.key, last.timestamp_ms), sent);
+        io.books
+            .handed
+            .insert((last.target.key, last.timestamp_ms), sent);
         let record = Record {
             samples: AUTOMATIC,
             ..io.markers(last.target, last.timestamp_ms, 0)
         };
-        let passed = last.parcels.map(|index| io.books.handovers[index].clone());
-        let scrape = passed.unwrap_or_else(|| io.log.scrapes.of(0, &record).into());
-        if io.log.aggregation.is_none() {
+        let passed = last
+            .snapshots
+            .map(|index| io.books.handovers[index].clone());
+        let scrape = passed.unwrap_or_else(|| io.wal.scrapes.of(0, &record).into());
+        if io.wal.aggregation.is_none() {
             return self.outgoing.push((node, scrape));
         }
-        let (times, to) = ((until_ms, next_ms), node.clone());
-        (io.log).tell(last.target.key, |it, log| {
-            it.hand_over((to, scrape), times, log, io.now_ms)
+        let times = (until_ms, next_ms);
+        let to = node.clone();
+        io.wal.tell(last.target.key, |intake, wal| {
+            intake.hand_over((to, scrape), times, wal, io.now_ms)
         });
         self.unfinished.push((node, last));
     }
@@ -246,7 +253,9 @@ impl Shard {
         }
         let assigned = (target.key, own.from_ms, is_new);
         let handover = self.inherited.get(&target.key);
-        (io.log).tell(target.key, |it, log| it.assign(assigned, log, io.now_ms));
+        io.wal.tell(target.key, |intake, wal| {
+            intake.assign(assigned, wal, io.now_ms)
+        });
         let slots = target.slots();
         let before = |at_ms| slots.number_from(at_ms) - 1;
         let mut entry = Entry {
@@ -259,13 +268,15 @@ impl Shard {
             last: None,
             succeeded_ms: None,
             // A handover that has gone on to a node that then crashed is outdated.
-            continues: handover.is_some_and(|last| last.parcels.is_some()) && !own.after_crash,
+            continues: handover.is_some_and(|last| last.snapshots.is_some()) && !own.after_crash,
             is_new: is_new && handover.is_none(),
         };
         if let Some(index) = self.find(target.key) {
             let known = self.entries.swap_remove(index);
-            (entry.last, entry.succeeded_ms) = (known.last, known.succeeded_ms);
-            (entry.continues, entry.is_new) = (entry.continues || known.continues, known.is_new);
+            entry.last = known.last;
+            entry.succeeded_ms = known.succeeded_ms;
+            entry.continues = entry.continues || known.continues;
+            entry.is_new = known.is_new;
             if !own.after_crash {
                 let used = match known.from_ms > io.now_ms.max(own.from_ms) {
                     true => known.last.map(|last| slots.number_at(last.timestamp_ms)),
@@ -283,7 +294,7 @@ impl Shard {
 
     pub(super) fn remove(&mut self, key: u64, series: Ending, io: &mut Io<'_>) {
         if let Some(index) = self.find(key) {
-            self.end(index, (series, io.now_ms), Departure::Withdrawn, io);
+            self.end(index, series, io.now_ms, Departure::Withdrawn, io);
         }
     }
 
@@ -299,24 +310,29 @@ impl Shard {
             io.books
                 .count_missed(&entry.target, closed - entry.last_slot);
             entry.last_slot = entry.last_slot.max(closed);
-            self.end(index, (until.series, until.at_ms), Departure::Unowned, io);
+            self.end(index, until.series, until.at_ms, Departure::Unowned, io);
         }
     }
 
     fn end(
         &mut self,
         index: usize,
-        (series, at_ms): (Ending, Ms),
+        series: Ending,
+        at_ms: Ms,
         mut departure: Departure,
         io: &mut Io<'_>,
     ) {
-        let (entry, mut leaving) = (&mut self.entries[index], None);
+        let entry = &mut self.entries[index];
+        let mut leaving = None;
         let mut ends_elsewhere = false;
         if matches!(entry.lifecycle, Lifecycle::Leaving(Departure::HandedOver)) {
-            (io.log).tell(entry.target.key, |it, _| ends_elsewhere = it.has_rules());
+            io.wal.tell(entry.target.key, |intake, _| {
+                ends_elsewhere = intake.has_rules()
+            });
         }
         if series == Ending::Stale && ends_elsewhere {
-            (self.unmarked).insert(entry.target.key, entry.next_ms(io.now_ms));
+            self.unmarked
+                .insert(entry.target.key, entry.next_ms(io.now_ms));
         }
         if series == Ending::Stale && !ends_elsewhere {
             let end_ms = entry.next_ms(io.now_ms);
@@ -332,13 +348,14 @@ impl Shard {
                 leaving = last.map(|last| (node, last));
                 departure = Departure::HandedOver;
             }
-            (entry.lifecycle, entry.due_ms) = (Lifecycle::Leaving(departure), at_ms);
-            io.log.hurry(io.now_ms);
+            entry.lifecycle = Lifecycle::Leaving(departure);
+            entry.due_ms = at_ms;
+            io.wal.hurry(io.now_ms);
         }
         self.due_ms = self.due_ms.min(entry.due_ms);
         leaving
             .into_iter()
-            .for_each(|it| self.hand_over(it, at_ms, io));
+            .for_each(|target| self.hand_over(target, at_ms, io));
     }
 
     pub(super) fn is_due(&self, now_ms: Ms) -> bool {
@@ -355,20 +372,23 @@ impl Shard {
                 Lifecycle::Leaving(departure) => {
                     let key = self.entries.swap_remove(index).target.key;
                     if departure == Departure::Unowned {
-                        (io.log).tell(key, |it, log| it.disown((key, INTERVAL_MS), log, io.now_ms));
+                        io.wal.tell(key, |intake, wal| {
+                            intake.note_unowned((key, INTERVAL_MS), wal, io.now_ms)
+                        });
                     }
                     io.forget(key);
                 }
                 Lifecycle::Removed(stale_ms) => self.end_series(index, stale_ms, io),
             }
         }
-        let times = self.entries.iter().map(|one| one.due_ms);
+        let times = self.entries.iter().map(|entry| entry.due_ms);
         self.due_ms = times.min().unwrap_or(Ms::MAX);
     }
 
     fn scrape(&mut self, index: usize, io: &mut Io<'_>) {
         let entry = &mut self.entries[index];
-        let (target, slot_ms) = (entry.target, entry.next_ms(io.now_ms));
+        let target = entry.target;
+        let slot_ms = entry.next_ms(io.now_ms);
         let until = match &entry.lifecycle {
             Lifecycle::Assigned(until) => until.as_ref(),
             _ => None,
@@ -405,7 +425,7 @@ impl Shard {
                 target,
                 timestamp_ms,
                 series,
-                parcels: None,
+                snapshots: None,
             });
         }
         self.schedule(index, io);
@@ -420,7 +440,7 @@ impl Shard {
         io.forget(entry.target.key);
     }
 
-    /// Logs staleness markers for a handed-over target that no node continues.
+    /// Writes staleness markers for a handed-over target that no node continues.
     pub(super) fn end_unclaimed(&mut self, last: &Last, io: &mut Io<'_>) {
         self.inherited.remove(&last.target.key);
         io.append(io.markers(
@@ -444,7 +464,7 @@ impl Shard {
         }
     }
 
-    /// Stops scraping, and logs the markers of removed targets without the usual delay.
+    /// Stops scraping, and writes the markers of removed targets without the usual delay.
     pub(super) fn stop(&mut self, io: &mut Io<'_>) {
         for index in (0..self.entries.len()).rev() {
             let entry = &self.entries[index];

@@ -104,7 +104,11 @@ impl World {
 
     /// Removes about a tenth of the instances, gives a fifth a new URL, and adds some.
     pub(super) fn change(&mut self, random: &mut Random, now_ms: Ms) {
-        for life in self.lives.iter_mut().filter(|one| one.removed_ms.is_none()) {
+        for life in self
+            .lives
+            .iter_mut()
+            .filter(|life| life.removed_ms.is_none())
+        {
             match random.below(10) {
                 0 => life.removed_ms = Some(now_ms),
                 1 | 2 => life.url = random.next(),
@@ -123,7 +127,7 @@ impl World {
         }));
         let lives = self.lives.iter().enumerate();
         let listed = lives.filter(|(_, life)| life.removed_ms.is_none());
-        (self.lists).push(
+        self.lists.push(
             listed
                 .map(|(instance, life)| (instance, life.url))
                 .collect(),

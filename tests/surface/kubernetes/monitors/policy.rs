@@ -7,7 +7,8 @@ use super::*;
 
 #[test]
 fn an_object_reads_only_allowed_files_and_a_reload_takes_them_away() {
-    let (dir, api) = (temp_dir(), ApiServer::start(&[]));
+    let dir = temp_dir();
+    let api = ApiServer::start(&[]);
     let path = |name: &str| format!("{}/{name}", dir.path().display());
     std::fs::create_dir_all(path("open/..data")).unwrap();
     for name in ["open/..data/token", "closed"] {
@@ -30,7 +31,8 @@ fn an_object_reads_only_allowed_files_and_a_reload_takes_them_away() {
     let mut agent = Agent::start(&section_with(&api, &keys));
     expect_sent(&api, &agent, "192.0.2.9:1/good", "Bearer sesame");
 
-    let (open, closed) = (path("open/token"), path("closed"));
+    let open = path("open/token");
+    let closed = path("closed");
     for (keys, reason) in [
         (
             json!({"bearerTokenFile": path("open/../closed")}),
@@ -105,7 +107,7 @@ fn scrape_classes_fill_in_what_an_object_leaves_out() {
     let own = json!([{"targetLabel": "by", "replacement": "object"}]);
     let endpoint = json!({"port": "dns", "proxyUrl": api.url(), "relabelings": own});
     let reference = json!({"name": "own", "key": "token"});
-    for one in [
+    for value in [
         secret("shop", "own", "sesame-own"),
         object(
             "PodMonitor",
@@ -122,7 +124,7 @@ fn scrape_classes_fill_in_what_an_object_leaves_out() {
             scrape_config(&api, "thief", json!({"scrapeClass": "usual"})),
         ),
     ] {
-        api.state().put(&one);
+        api.state().put(&value);
     }
     let agent = Agent::start(&section_with(&api, &format!("scrape_classes: {classes}")));
     expect_sent(&api, &agent, "/plain", "Bearer sesame-class");

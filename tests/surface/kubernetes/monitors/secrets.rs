@@ -39,7 +39,7 @@ fn a_secret_is_watched_by_name_and_its_job_outlasts_refusals_and_a_replacement()
         .state()
         .requests
         .iter()
-        .filter(|one| one.contains("secrets"))
+        .filter(|request| request.contains("secrets"))
     {
         assert!(
             request.contains("/shop/secrets?fieldSelector=metadata.name=own&"),

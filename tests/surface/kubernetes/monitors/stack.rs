@@ -40,11 +40,10 @@ fn monitors_of_the_usual_forms_become_jobs_and_only_their_namespace_may_name_the
     if ringscrape_tests::debian::program("openssl", "openssl").is_none() {
         return;
     }
-    let (dir, api) = (temp_dir(), ApiServer::start(&cluster()));
-    let (token, ca) = (
-        dir.path().join("token"),
-        Authority::new(dir.path(), "ca").file(),
-    );
+    let dir = temp_dir();
+    let api = ApiServer::start(&cluster());
+    let token = dir.path().join("token");
+    let ca = Authority::new(dir.path(), "ca").file();
     write_file(&token, "sesame\n");
     let pod = json!({"kind": "Pod", "namespace": "shop", "name": "web-1"});
     let services = [
@@ -112,13 +111,13 @@ fn monitors_of_the_usual_forms_become_jobs_and_only_their_namespace_may_name_the
     let mut thief = in_namespace("shop", monitors[2].clone());
     thief["spec"]["endpoints"][0]["path"] = "/thief".into();
     let authority = secret("monitoring", "ca", &std::fs::read_to_string(&ca).unwrap());
-    for one in services
+    for value in services
         .iter()
         .flatten()
         .chain(&monitors)
         .chain([&thief, &authority])
     {
-        api.state().put(one);
+        api.state().put(value);
     }
     let allowed = json!([ca, {"path": token, "namespaces": ["monitoring"]}]);
     let agent = Agent::start(&section_with(&api, &format!("allowed_files: {allowed}")));

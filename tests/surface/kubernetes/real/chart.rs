@@ -21,7 +21,8 @@ pub(super) fn check_chart(dir: &Path) {
     for kind in ["StatefulSet", "DaemonSet"] {
         let name = install(dir, kind);
         let mut pod = get(dir, &format!("{name} {name}"))["spec"]["template"].take();
-        (pod["apiVersion"], pod["kind"]) = ("v1".into(), "Pod".into());
+        pod["apiVersion"] = "v1".into();
+        pod["kind"] = "Pod".into();
         pod["metadata"]["name"] = name.as_str().into();
         // Add the volume claim by hand, since no StatefulSet controller is running.
         if let ("StatefulSet", Some(volumes)) = (kind, pod["spec"]["volumes"].as_array_mut()) {

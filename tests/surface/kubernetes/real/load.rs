@@ -35,7 +35,8 @@ fn list(items: &[Value]) -> String {
 
 /// A ServiceMonitor with a Secret of its own, and the service that it selects.
 fn monitored(number: usize, proxy: &ApiServer) -> [Value; 4] {
-    let (namespace, name) = (format!("n{}", number % NAMESPACES), format!("m{number}"));
+    let namespace = format!("n{}", number % NAMESPACES);
+    let name = format!("m{number}");
     let metadata = json!({"namespace": namespace, "name": name, "labels": {"app": name}});
     let ports = json!([{"name": "web", "port": 80}]);
     let subsets = json!([{"addresses": [{"ip": "192.0.2.1"}], "ports": ports}]);
@@ -56,7 +57,8 @@ fn monitored(number: usize, proxy: &ApiServer) -> [Value; 4] {
 #[test]
 #[ignore = "needs kube-apiserver, and watches it for a minute"]
 fn sixty_monitors_in_forty_namespaces_leave_an_idle_api_server_alone() {
-    let (folder, proxy) = (temp_dir(), ApiServer::start(&[]));
+    let folder = temp_dir();
+    let proxy = ApiServer::start(&[]);
     let dir = folder.path();
     write_file(dir.join("audit.yml"), AUDIT_POLICY);
     let flags = "--audit-policy-file=audit.yml --audit-log-path=audit.log";

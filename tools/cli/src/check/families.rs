@@ -47,7 +47,8 @@ impl Families {
                 error.near
             )
         };
-        let (mut at, mut labels) = (0, Vec::new());
+        let mut at = 0;
+        let mut labels = Vec::new();
         loop {
             let next = ringscrape_exposition::next_piece(dialect, &body[at..], true);
             let in_comments = |reason| format!("{}: {reason}", position(body, at));

@@ -18,11 +18,11 @@ use std::time::Duration;
 /// Prints the targets to standard output and any errors to standard error.
 pub(super) fn check(
     file: &Path,
-    reading: ConfigFlags,
+    config_flags: ConfigFlags,
     job: Option<&str>,
     timeout: Duration,
 ) -> ExitCode {
-    let config = match reading.load(file) {
+    let config = match config_flags.load(file) {
         Ok(config) => config,
         Err(error) => return super::report_problems(&error.to_string()),
     };
@@ -61,7 +61,8 @@ fn discover(
         let known: Vec<String> = jobs.iter().map(|job| job.job_name.clone()).collect();
         jobs.retain(|job| job.job_name == name || of_object.contains(&job.job_name));
         if jobs.is_empty() {
-            let (file, known) = (file.display(), known.join(", "));
+            let file = file.display();
+            let known = known.join(", ");
             return Err(format!("{file} has no job {name:?}; its jobs are: {known}"));
         }
     }
@@ -89,36 +90,36 @@ fn read_monitors(
     sources.retain(|source| {
         !monitors
             .iter()
-            .any(|one| source.last_error.starts_with(&one.name))
+            .any(|monitor| source.last_error.starts_with(&monitor.name))
     });
     *failures += report_failures(sources, timeout);
     let mut of_object = Vec::new();
-    for one in monitors.iter() {
-        if name.is_some_and(|name| !name.split('/').take(3).eq(one.name.split('/'))) {
+    for monitor in monitors.iter() {
+        if name.is_some_and(|name| !name.split('/').take(3).eq(monitor.name.split('/'))) {
             continue;
         }
-        let line = match one.reason.as_str() {
-            "" => format!("{} is {}", one.name, one.state.name()),
-            reason => format!("{} is {}: {reason}", one.name, one.state.name()),
+        let line = match monitor.reason.as_str() {
+            "" => format!("{} is {}", monitor.name, monitor.state.name()),
+            reason => format!("{} is {}: {reason}", monitor.name, monitor.state.name()),
         };
-        if name.is_some() && one.jobs.is_empty() {
+        if name.is_some() && monitor.jobs.is_empty() {
             return Err(line);
         }
         say!("ringscrape: {line}");
-        if name == Some(&one.name) {
-            of_object.clone_from(&one.jobs);
+        if name == Some(&monitor.name) {
+            of_object.clone_from(&monitor.jobs);
         }
     }
     Ok((jobs, of_object))
 }
 
-/// Returns how many sources have failed or not answered.
+/// Reports the sources that have failed or not responded, and returns their number.
 fn report_failures(sources: Vec<SourceStatus>, timeout: Duration) -> usize {
     let mut failures = 0;
     for source in sources {
         let cause = match source.state {
             State::Up => continue,
-            State::Starting => format!("no answer within {timeout:?}"),
+            State::Starting => format!("no response within {timeout:?}"),
             State::Failing => source.last_error,
         };
         failures += 1;
@@ -126,7 +127,8 @@ fn report_failures(sources: Vec<SourceStatus>, timeout: Duration) -> usize {
             say!("ringscrape: {MONITORS}: {cause}");
             continue;
         }
-        let (kind, jobs) = (source.kind, source.jobs.join(", "));
+        let kind = source.kind;
+        let jobs = source.jobs.join(", ");
         say!(
             "ringscrape: {kind}_sd_configs ({}) of job {jobs}: {cause}",
             source.description
@@ -143,7 +145,7 @@ fn describe(job: &ScrapeConfig, found: &JobTargets) -> Vec<Value> {
             job.job_name
         );
     }
-    let of_target = |before: &Labels, after: &Labels| json!({"discoveredLabels": map(before), "labels": map(after)});
+    let of_target = |before: &Labels, after: &Labels| json!({"discoveredLabels": labels_json(before), "labels": labels_json(after)});
     let mut list: Vec<Value> = Vec::new();
     for target in &found.targets {
         list.push(of_target(&target.discovered_labels(), &target.labels));
@@ -186,12 +188,16 @@ fn dropping_rule(single_rules: &[Rules], discovered: &Labels) -> Option<Value> {
         "regex": rule.regex,
     });
     if !extension.condition.is_empty() {
-        shown["if"] = extension.condition.iter().map(|one| one.as_str()).collect();
+        shown["if"] = extension
+            .condition
+            .iter()
+            .map(|selector| selector.as_str())
+            .collect();
     }
     Some(shown)
 }
 
-fn map(labels: &Labels) -> Value {
+fn labels_json(labels: &Labels) -> Value {
     let pairs = labels
         .iter()
         .map(|(name, value)| (name.to_owned(), json!(value)));

@@ -31,7 +31,7 @@ impl Client {
         self.send(Method::GET, path, query)
     }
 
-    /// Fails if the node has no job of this name. Call it to explain an empty answer.
+    /// Fails if the node has no job of this name. Call it to explain an empty response.
     pub(crate) fn check_job(&self, job: Option<&str>) -> Result<(), Failure> {
         let Some(job) = job else { return Ok(()) };
         let data = self.get("/api/v1/scrape_pools", &[])?;
@@ -71,11 +71,11 @@ impl Client {
 
 /// The `data` of a response, or its error message.
 fn data(status: u16, text: &str) -> Result<Value, String> {
-    let mut answer: Value = serde_json::from_str(text).unwrap_or_default();
-    if status == 200 && answer["status"] == "success" {
-        return Ok(answer["data"].take());
+    let mut response: Value = serde_json::from_str(text).unwrap_or_default();
+    if status == 200 && response["status"] == "success" {
+        return Ok(response["data"].take());
     }
-    match answer["error"].as_str() {
+    match response["error"].as_str() {
         Some(error) => Err(error.to_owned()),
         None => Err(describe_status(status, text)),
     }

@@ -149,7 +149,7 @@ enum TargetState {
     Moving,
 }
 
-/// Asks the node and prints its answer.
+/// Asks the node and prints its response.
 pub(crate) fn run(arguments: &ClusterArguments) -> Result<ExitCode, Failure> {
     let client = Client::new(&arguments.address, None, &arguments.access)?;
     let print = |data: &Value, render: &dyn Fn(&mut Text)| match arguments.output {
@@ -173,7 +173,7 @@ pub(crate) fn run(arguments: &ClusterArguments) -> Result<ExitCode, Failure> {
             let incidents = fitness.incidents(&view);
             data["incidents"] = serde_json::json!(incidents);
             print(&data, &|out| render::status(out, &view, &fitness));
-            if *check && incidents.iter().any(|one| !one.is_warning) {
+            if *check && incidents.iter().any(|incident| !incident.is_warning) {
                 return Ok(ExitCode::FAILURE);
             }
         }
@@ -212,7 +212,8 @@ pub(crate) fn run(arguments: &ClusterArguments) -> Result<ExitCode, Failure> {
             offset,
             all,
         } => {
-            let (limit, offset) = (limit.to_string(), offset.to_string());
+            let limit = limit.to_string();
+            let offset = offset.to_string();
             let state = state.and_then(|state| state.to_possible_value());
             let wanted = [
                 ("node", node.as_deref()),

@@ -14,7 +14,7 @@ pub(super) fn status(out: &mut Text, view: &ClusterView, fitness: &FitnessView) 
             name => name.to_owned(),
         };
         let founded = view.founded_ms.map_or("not joined yet".to_owned(), |ms| {
-            format!("founded {}", ago(ms, view.now_ms))
+            format!("bootstrapped {}", ago(ms, view.now_ms))
         });
         writeln!(
             out,
@@ -24,13 +24,17 @@ pub(super) fn status(out: &mut Text, view: &ClusterView, fitness: &FitnessView) 
     } else {
         writeln!(out, "{} runs without a cluster", view.this_node);
     }
-    for one in fitness.incidents(view) {
-        let mark = if one.is_warning { "warning:" } else { "!" };
-        writeln!(out, "{mark} {}", one.title);
-        for detail in &one.details {
+    for incident in fitness.incidents(view) {
+        let mark = if incident.is_warning { "warning:" } else { "!" };
+        writeln!(out, "{mark} {}", incident.title);
+        for detail in &incident.details {
             writeln!(out, "    {detail}");
         }
-        writeln!(out, "  {} See /runbooks#{}", one.advice, one.runbook);
+        writeln!(
+            out,
+            "  {} See /runbooks#{}",
+            incident.advice, incident.runbook
+        );
     }
     if !view.waits_for.is_empty() {
         writeln!(out, "{} waits for {}", view.this_node, view.waits_for);
@@ -53,18 +57,21 @@ pub(super) fn status(out: &mut Text, view: &ClusterView, fitness: &FitnessView) 
     if !view.moves.is_empty() {
         writeln!(out);
         writeln!(out, "changes in the last hour:");
-        let rows = view.moves.iter().map(|one| {
-            let flows: Vec<String> = (one.flows.iter())
+        let rows = view.moves.iter().map(|move_view| {
+            let flows: Vec<String> = move_view
+                .flows
+                .iter()
                 .map(|flow| {
-                    let (from, to) = (or_nobody(&flow.from), or_nobody(&flow.to));
+                    let from = or_nobody(&flow.from);
+                    let to = or_nobody(&flow.to);
                     format!("{from} -> {to}: {}", flow.targets)
                 })
                 .collect();
             vec![
-                ago(one.at_ms, view.now_ms),
-                causes(&one.cause),
-                one.nodes.join(", "),
-                one.targets.to_string(),
+                ago(move_view.at_ms, view.now_ms),
+                causes(&move_view.cause),
+                move_view.nodes.join(", "),
+                move_view.targets.to_string(),
                 flows.join("; "),
             ]
         });
@@ -73,7 +80,8 @@ pub(super) fn status(out: &mut Text, view: &ClusterView, fitness: &FitnessView) 
     warnings(out, &view.warnings);
 }
 
-/// The causes of a change, in the words of the page `/cluster` where one word does not say it.
+/// Expands the one-word causes of a change that are not self-explanatory, as the page `/cluster`
+/// does.
 fn causes(words: &str) -> String {
     let phrases = words.split(", ").map(|word| match word {
         "jobs" => "changed jobs",
@@ -114,7 +122,10 @@ fn unscraped(view: &ClusterView) -> u64 {
 }
 
 fn member_row(view: &ClusterView, member: &MemberView, fitness: &FitnessView) -> Vec<String> {
-    let is_unfit = (fitness.nodes.iter()).any(|node| node.is_unfit && node.name == member.name);
+    let is_unfit = fitness
+        .nodes
+        .iter()
+        .any(|node| node.is_unfit && node.name == member.name);
     let state = match member.state {
         MemberState::Terminating if is_unfit => "unfit",
         state => state.as_str(),
@@ -144,11 +155,11 @@ fn member_row(view: &ClusterView, member: &MemberView, fitness: &FitnessView) ->
 
 /// Formats the output of `ringscrape cluster owner`.
 pub(super) fn owners(out: &mut Text, view: &OwnersView) {
-    for (index, one) in view.owners.iter().enumerate() {
+    for (index, owner_view) in view.owners.iter().enumerate() {
         if index > 0 {
             writeln!(out);
         }
-        owner(out, view, one);
+        owner(out, view, owner_view);
     }
     let more = view.matched.saturating_sub(view.owners.len() as u64);
     if more > 0 {
@@ -157,20 +168,24 @@ pub(super) fn owners(out: &mut Text, view: &OwnersView) {
     }
 }
 
-fn owner(out: &mut Text, view: &OwnersView, one: &OwnerView) {
-    writeln!(out, "{} (job {}, key {})", one.url, one.job, one.key);
-    writeln!(out, "  owner    {}", or_nobody(&one.owner));
-    writeln!(out, "  why      {}", one.why);
-    let since = match one.since_ms {
+fn owner(out: &mut Text, view: &OwnersView, owner_view: &OwnerView) {
+    writeln!(
+        out,
+        "{} (job {}, key {})",
+        owner_view.url, owner_view.job, owner_view.key
+    );
+    writeln!(out, "  owner    {}", or_nobody(&owner_view.owner));
+    writeln!(out, "  why      {}", owner_view.why);
+    let since = match owner_view.since_ms {
         Some(ms) => format!(
             "{}, before that {}",
             ago(ms, view.now_ms),
-            or_nobody(&one.before)
+            or_nobody(&owner_view.before)
         ),
         None => "as long as this node remembers".to_owned(),
     };
     writeln!(out, "  since    {since}");
-    let next = match &one.next {
+    let next = match &owner_view.next {
         Some(next) => {
             let from = ago(next.from_ms, view.now_ms);
             format!("{} {from}", or_nobody(&next.owner))
@@ -178,7 +193,7 @@ fn owner(out: &mut Text, view: &OwnersView, one: &OwnerView) {
         None => "no move is scheduled".to_owned(),
     };
     writeln!(out, "  next     {next}");
-    if let Some(without) = &one.without {
+    if let Some(without) = &owner_view.without {
         let owner = or_nobody(&without.owner);
         writeln!(out, "  without  {}: {owner}", without.node);
     }

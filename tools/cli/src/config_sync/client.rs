@@ -12,7 +12,7 @@ use url::Url;
 /// The request timeout. The node's store may take up to a minute.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(90);
 /// The number of configurations requested per page.
-const PAGE: &str = "5000";
+const PAGE_SIZE: &str = "5000";
 
 /// One node's API.
 pub(super) struct Client {
@@ -44,7 +44,7 @@ impl Client {
         let mut after = None::<String>;
         loop {
             let mut url = self.configs.clone();
-            url.query_pairs_mut().append_pair("limit", PAGE);
+            url.query_pairs_mut().append_pair("limit", PAGE_SIZE);
             if let Some(after) = &after {
                 url.query_pairs_mut().append_pair("after", after);
             }
@@ -95,9 +95,9 @@ impl Client {
 
 /// The `data` of a response, or its error message.
 fn data<T: DeserializeOwned>(status: u16, text: &str) -> Result<T, String> {
-    let mut answer: Value = serde_json::from_str(text).unwrap_or_default();
-    let inner = answer["data"].take();
-    if status == 200 && answer["status"] == "success" {
+    let mut response: Value = serde_json::from_str(text).unwrap_or_default();
+    let inner = response["data"].take();
+    if status == 200 && response["status"] == "success" {
         return serde_json::from_value(inner)
             .map_err(|error| format!("this release does not understand the response: {error}"));
     }

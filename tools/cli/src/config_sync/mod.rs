@@ -11,7 +11,7 @@ mod report;
 use crate::http::{AccessArguments, Failure};
 use clap::{Args, ValueEnum};
 use client::Client;
-use plan::{Allowed, Plan};
+use plan::{Overrides, Plan};
 use report::Report;
 use ringscrape_api::configs::BatchView;
 use std::io::IsTerminal;
@@ -124,7 +124,7 @@ fn synchronise(arguments: &ConfigSyncArguments, report: &mut Report) -> Result<E
         arguments.address
     ));
     let (stored, revision) = client.list()?;
-    let allowed = Allowed {
+    let allowed = Overrides {
         take_over: arguments.take_over,
         delete_others: arguments.delete_others,
         empty: arguments.allow_empty,

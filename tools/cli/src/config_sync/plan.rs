@@ -13,7 +13,7 @@ const NAMED_MAX: usize = 5;
 
 /// The safeguards that the user has turned off with flags.
 #[derive(Debug, Clone, Copy, Default)]
-pub(super) struct Allowed {
+pub(super) struct Overrides {
     pub(super) take_over: bool,
     pub(super) delete_others: bool,
     pub(super) empty: bool,
@@ -37,27 +37,29 @@ impl Plan {
         files: BTreeMap<String, String>,
         stored: &[ConfigView],
         label: &str,
-        allowed: Allowed,
+        allowed: Overrides,
     ) -> Self {
-        let by_name: BTreeMap<&str, &ConfigView> =
-            stored.iter().map(|one| (one.name.as_str(), one)).collect();
-        let is_managed = |one: &&ConfigView| allowed.delete_others || one.managed_by == label;
+        let by_name: BTreeMap<&str, &ConfigView> = stored
+            .iter()
+            .map(|view| (view.name.as_str(), view))
+            .collect();
+        let is_managed = |view: &&ConfigView| allowed.delete_others || view.managed_by == label;
         let managed: Vec<&ConfigView> = stored.iter().filter(is_managed).collect();
         let gone: Vec<&ConfigView> = managed
             .iter()
             .copied()
-            .filter(|one| !files.contains_key(&one.name))
+            .filter(|view| !files.contains_key(&view.name))
             .collect();
-        let owner_of = |name: &String| by_name.get(name.as_str()).map(|one| &*one.managed_by);
+        let owner_of = |name: &String| by_name.get(name.as_str()).map(|view| &*view.managed_by);
         let foreign = |name: &&String| {
             owner_of(name).is_some_and(|owner| !owner.is_empty() && owner != label)
         };
         let unmanaged = |name: &&String| owner_of(name) == Some("");
 
-        let others = stored.iter().filter(|one| !is_managed(one));
+        let others = stored.iter().filter(|view| !is_managed(view));
         let left_running = others
-            .filter(|one| !files.contains_key(&one.name))
-            .map(|one| (one.name.clone(), one.managed_by.clone()))
+            .filter(|view| !files.contains_key(&view.name))
+            .map(|view| (view.name.clone(), view.managed_by.clone()))
             .collect();
 
         let mut refusals = Vec::new();
@@ -90,16 +92,16 @@ impl Plan {
             ));
         }
 
-        let deletions = gone.iter().map(|one| ChangeRequest {
+        let deletions = gone.iter().map(|view| ChangeRequest {
             action: Action::Delete,
-            name: one.name.clone(),
+            name: view.name.clone(),
             value: None,
-            if_revision: Some(one.revision),
+            if_revision: Some(view.revision),
             if_absent: false,
         });
         let deletions: Vec<ChangeRequest> = deletions.collect();
         let puts = files.into_iter().map(|(name, text)| {
-            let revision = by_name.get(name.as_str()).map(|one| one.revision);
+            let revision = by_name.get(name.as_str()).map(|view| view.revision);
             ChangeRequest {
                 action: Action::Put,
                 name,
@@ -123,7 +125,7 @@ impl Plan {
     /// The batch without the changes that the dry run found to have no effect.
     pub(super) fn effective_changes(&self, preview: &BatchView) -> BatchRequest {
         let outcomes = preview.changes.iter().map(|change| change.outcome);
-        let changes = (self.batch.changes.iter()).zip(outcomes);
+        let changes = self.batch.changes.iter().zip(outcomes);
         BatchRequest {
             managed_by: self.batch.managed_by.clone(),
             changes: changes
@@ -166,7 +168,7 @@ mod tests {
         names.iter().zip(1..).map(view).collect()
     }
 
-    fn plan(files: &[&str], have: &[(&str, &str)], allowed: Allowed) -> Plan {
+    fn plan(files: &[&str], have: &[(&str, &str)], allowed: Overrides) -> Plan {
         let files = files
             .iter()
             .map(|name| ((*name).to_owned(), format!("text of {name}")));
@@ -182,9 +184,19 @@ mod tests {
     #[test]
     fn changes_are_conditional_and_only_managed_configurations_are_deleted() {
         let have = [("a", "me"), ("b", "me"), ("c", "other"), ("d", "")];
-        let plan = plan(&["a", "new"], &have, Allowed::default());
-        let seen: Vec<_> = (plan.batch.changes.iter())
-            .map(|one| (&*one.name, one.action, one.if_revision, one.if_absent))
+        let plan = plan(&["a", "new"], &have, Overrides::default());
+        let seen: Vec<_> = plan
+            .batch
+            .changes
+            .iter()
+            .map(|change| {
+                (
+                    &*change.name,
+                    change.action,
+                    change.if_revision,
+                    change.if_absent,
+                )
+            })
             .collect();
         let wanted = [
             ("a", Action::Put, Some(1), false),
@@ -199,9 +211,9 @@ mod tests {
     #[test]
     fn those_of_others_are_deleted_on_request_under_the_same_safeguards() {
         let have = [("a", "me"), ("b", "me"), ("c", "other"), ("d", "")];
-        let allowed = Allowed {
+        let allowed = Overrides {
             delete_others: true,
-            ..Allowed::default()
+            ..Overrides::default()
         };
         let half = plan(&["a", "b"], &have, allowed);
         assert_eq!(deleted(&half), ["c", "d"]);
@@ -212,11 +224,11 @@ mod tests {
     #[test]
     fn an_empty_directory_is_refused_unless_allowed() {
         let have = [("a", "me"), ("b", "me")];
-        let refused = plan(&[], &have, Allowed::default()).refusals;
+        let refused = plan(&[], &have, Overrides::default()).refusals;
         assert!(refused[0].contains("--allow-empty"), "{refused:?}");
-        let allowed = Allowed {
+        let allowed = Overrides {
             empty: true,
-            ..Allowed::default()
+            ..Overrides::default()
         };
         let plan = plan(&[], &have, allowed);
         assert_eq!((deleted(&plan), plan.refusals.len()), (vec!["a", "b"], 0));
@@ -234,11 +246,11 @@ mod tests {
             !is_mass_deletion(20, 1000) && is_mass_deletion(21, 1000) && !is_mass_deletion(0, 0)
         );
         let have = [("a", "me"), ("b", "me"), ("c", "me")];
-        let refused = plan(&["a"], &have, Allowed::default()).refusals;
+        let refused = plan(&["a"], &have, Overrides::default()).refusals;
         assert!(refused[0].contains("2 of 3"), "{refused:?}");
-        let allowed = Allowed {
+        let allowed = Overrides {
             mass_delete: true,
-            ..Allowed::default()
+            ..Overrides::default()
         };
         assert!(plan(&["a"], &have, allowed).refusals.is_empty());
     }
@@ -246,12 +258,12 @@ mod tests {
     #[test]
     fn what_is_not_ours_is_not_replaced() {
         let have = [("a", "other"), ("b", "")];
-        let refused = plan(&["a", "b"], &have, Allowed::default()).refusals;
+        let refused = plan(&["a", "b"], &have, Overrides::default()).refusals;
         assert!(refused[0].contains("manage a"), "{refused:?}");
         assert!(refused[1].contains("--take-over"), "{refused:?}");
-        let allowed = Allowed {
+        let allowed = Overrides {
             take_over: true,
-            ..Allowed::default()
+            ..Overrides::default()
         };
         let of_others = plan(&["a", "b"], &have, allowed);
         assert_eq!(of_others.refusals.len(), 1, "those of others stay theirs");
@@ -260,7 +272,7 @@ mod tests {
 
     #[test]
     fn only_what_differs_is_sent() {
-        let plan = plan(&["a", "b"], &[("a", "me")], Allowed::default());
+        let plan = plan(&["a", "b"], &[("a", "me")], Overrides::default());
         let change = |name: &str, outcome| ChangeView {
             name: name.to_owned(),
             outcome,

@@ -51,7 +51,7 @@ impl Report {
         .map(|wanted| {
             self.changes
                 .iter()
-                .filter(|one| one.outcome == wanted)
+                .filter(|change| change.outcome == wanted)
                 .count()
         })
     }
@@ -73,13 +73,13 @@ impl Report {
                 OutcomeView::Updated => line(YELLOW, &format!("~ update {}", change.name)),
                 OutcomeView::Unchanged => {}
             }
-            for one in change.diff.iter().flat_map(|diff| diff.lines()) {
-                let colour = match one.as_bytes().first() {
+            for diff_line in change.diff.iter().flat_map(|diff| diff.lines()) {
+                let colour = match diff_line.as_bytes().first() {
                     Some(b'+') => GREEN,
                     Some(b'-') => RED,
                     _ => "",
                 };
-                line(colour, &format!("    {one}"));
+                line(colour, &format!("    {diff_line}"));
             }
         }
         let mut by_owner = BTreeMap::<&str, Vec<&String>>::new();

@@ -4,9 +4,9 @@
 /// One built-in exporter.
 pub(super) struct Exporter {
     /// The last part of Alloy's `prometheus.exporter.NAME`.
-    pub(super) alloy: &'static str,
+    pub(super) alloy_name: &'static str,
     /// The key under Grafana Agent's `integrations`.
-    pub(super) agent: &'static str,
+    pub(super) agent_name: &'static str,
     pub(super) program: &'static str,
     /// The port on which the program listens by default.
     pub(super) port: u16,
@@ -52,8 +52,8 @@ impl Exporter {
         let all = EXPORTERS
             .iter()
             .map(|&(alloy, agent, program, port, path)| Self {
-                alloy,
-                agent,
+                alloy_name: alloy,
+                agent_name: agent,
                 program,
                 port,
                 path,

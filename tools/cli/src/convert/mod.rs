@@ -13,7 +13,7 @@ mod report;
 mod tree;
 mod vmagent;
 
-use crate::advice::Format;
+use crate::advice::ForeignFormat;
 use clap::Subcommand;
 use report::Report;
 use ringscrape_api::configs::yaml_text;
@@ -24,7 +24,7 @@ use tree::Mapping;
 
 /// The exit code when the printed configuration lacks features of the input, or must be edited
 /// before use.
-const INCOMPLETE: u8 = 3;
+const EXIT_INCOMPLETE: u8 = 3;
 const EXPAND_ENV: &str = "--config.expand-env";
 
 #[derive(Debug, Subcommand)]
@@ -90,11 +90,11 @@ pub(crate) fn run(command: &ConvertCommand) -> ExitCode {
     if let Err(problems) = checked {
         say!("edit these lines, or the file will be refused:");
         crate::terminal::say_lines(&format!("{problems:#}"));
-        return ExitCode::from(INCOMPLETE);
+        return ExitCode::from(EXIT_INCOMPLETE);
     }
     match report.is_complete() {
         true => ExitCode::SUCCESS,
-        false => ExitCode::from(INCOMPLETE),
+        false => ExitCode::from(EXIT_INCOMPLETE),
     }
 }
 
@@ -103,7 +103,8 @@ fn convert(command: &ConvertCommand, report: &mut Report) -> Result<Mapping, Str
         ConvertCommand::Vmagent { flags } => vmagent::convert(flags, report),
         ConvertCommand::Alloy { files, repository } => {
             let other = |file: &PathBuf| {
-                let format = Format::of(file).filter(|format| *format != Format::Alloy)?;
+                let format =
+                    ForeignFormat::of(file).filter(|format| *format != ForeignFormat::Alloy)?;
                 Some(format.advice(file))
             };
             files

@@ -2,19 +2,19 @@
 //! have in common.
 
 use super::report::Report;
-use super::tree::{Mapping, absolute, as_text, is, items, matching, text};
+use super::tree::{Mapping, absolute, as_text, is_boolean, items, rule_matching, text};
 use ringscrape_config::yaml::{Entry, Node, Value};
 
 /// Each row has a key of the component, and the path that it gets in `remote_write`.
-type Keys = &'static [(&'static str, &'static str)];
+type KeyMap = &'static [(&'static str, &'static str)];
 
-const EXPORTER: Keys = &[
+const EXPORTER_KEYS: KeyMap = &[
     ("timeout", "remote_timeout"),
     ("proxy_url", "proxy_url"),
     ("protobuf_message", "protobuf_message"),
     ("send_metadata", "metadata_config.send"),
 ];
-const TLS: Keys = &[
+const TLS_KEYS: KeyMap = &[
     ("ca_file", "ca_file"),
     ("cert_file", "cert_file"),
     ("key_file", "key_file"),
@@ -28,18 +28,18 @@ const TLS: Keys = &[
     ("server_name_override", "server_name"),
     ("server_name", "server_name"),
 ];
-const BASIC: Keys = &[
+const BASIC_AUTH_KEYS: KeyMap = &[
     ("username", "basic_auth.username"),
     ("username_file", "basic_auth.username_file"),
     ("password", "basic_auth.password"),
     ("password_file", "basic_auth.password_file"),
 ];
-const BEARER: Keys = &[
+const BEARER_KEYS: KeyMap = &[
     ("scheme", "authorization.type"),
     ("token", "authorization.credentials"),
     ("filename", "authorization.credentials_file"),
 ];
-const OAUTH2: Keys = &[
+const OAUTH2_KEYS: KeyMap = &[
     ("client_id", "oauth2.client_id"),
     ("client_secret", "oauth2.client_secret"),
     ("client_secret_file", "oauth2.client_secret_file"),
@@ -47,7 +47,7 @@ const OAUTH2: Keys = &[
     ("scopes", "oauth2.scopes"),
     ("endpoint_params", "oauth2.endpoint_params"),
 ];
-const SIGV4: Keys = &[
+const SIGV4_KEYS: KeyMap = &[
     ("region", "sigv4.region"),
     ("service", "sigv4.service_name"),
     ("arn", "sigv4.role_arn"),
@@ -70,11 +70,11 @@ fn protocol(kind: &str) -> Option<&'static str> {
 }
 
 /// Whether a type of exporter can be converted. If not, that is reported.
-pub(super) fn takes_exporter(kind: &str, place: &str, report: &mut Report) -> bool {
+pub(super) fn check_exporter(kind: &str, place: &str, report: &mut Report) -> bool {
     match (protocol(kind), kind) {
         (Some(_), _) => return true,
         (_, "debug" | "logging" | "nop") => report.not_needed(place),
-        _ => report.lost(
+        _ => report.not_converted(
             place,
             "only OTLP and remote write are sent: send to a collector that has it",
         ),
@@ -91,42 +91,42 @@ pub(super) fn report_processor(kind: &str, place: &str, report: &mut Report) {
         "resourcedetection" => "write its results in OTLP's `resource.attributes`, or as labels",
         _ => "send to a collector that has it",
     };
-    report.lost(place, advice);
+    report.not_converted(place, advice);
 }
 
 /// Reports the keys that are left of a component's settings, unless they turn something off.
-pub(super) fn report_rest(place: &str, rest: &Mapping, report: &mut Report) {
+pub(super) fn report_remaining_keys(place: &str, rest: &Mapping, report: &mut Report) {
     for Entry { key, node, .. } in rest.entries() {
         let what = format!("{place}: `{key}`");
-        let is_off = is(node.child("enabled").or(Some(node)), false);
+        let is_off = is_boolean(node.child("enabled").or(Some(node)), false);
         if NOT_NEEDED.split_whitespace().any(|known| known == key) {
             report.not_needed(&what);
         } else if !is_off && !key.starts_with("unconverted_") && !matches!(node.value, Value::Null)
         {
-            report.lost(&what, "there is no equivalent");
+            report.not_converted(&what, "there is no equivalent");
         }
     }
 }
 
 /// A rule that adds a label to the series that lack it. The value may have variables.
 fn default_label(label: &Entry) -> Node {
-    let rule = matching(&label.key, "").with("target_label", text(&label.key));
+    let rule = rule_matching(&label.key, "").with("target_label", text(&label.key));
     rule.with("replacement", label.node.clone()).into_node()
 }
 
-fn move_keys(keys: Keys, from: &mut Mapping, to: &mut Mapping) {
+fn move_keys(keys: KeyMap, from: &mut Mapping, to: &mut Mapping) {
     for (key, path) in keys {
         let Some(node) = from.take(key) else { continue };
         // A path that begins with a variable may be absolute.
         let is_plain = |first: char| first.is_ascii() && first != '$';
-        let is_file =
-            path.ends_with("_file") && as_text(&node).is_some_and(|it| it.starts_with(is_plain));
+        let is_file = path.ends_with("_file")
+            && as_text(&node).is_some_and(|file| file.starts_with(is_plain));
         let node = if is_file { absolute(node) } else { node };
         to.set_path(&Vec::from_iter(path.split('.')), node);
     }
 }
 
-/// An exporter that `takes_exporter` has accepted.
+/// An exporter that `check_exporter` has accepted.
 pub(super) struct Exporter<'a> {
     pub(super) kind: &'a str,
     pub(super) place: &'a str,
@@ -137,8 +137,9 @@ impl Exporter<'_> {
     /// Makes an entry of `remote_write`. `auth` has the type and settings of the authenticator.
     pub(super) fn convert(mut self, auth: Option<(&str, Mapping)>, report: &mut Report) -> Mapping {
         let protocol = protocol(self.kind).expect("BUG: an exporter has no protocol");
-        let (mut endpoint, mut tls) = (Mapping::default(), self.settings.take_mapping("tls"));
-        // An authority turns TLS on whatever `insecure` says.
+        let mut endpoint = Mapping::default();
+        let mut tls = self.settings.take_mapping("tls");
+        // A configured CA turns TLS on, whatever `insecure` says.
         let has_authority = tls.get("ca_file").or(tls.get("ca_pem")).is_some();
         let insecure = tls.take("insecure").or(self.settings.take("insecure"));
         let insecure = insecure.filter(|_| !has_authority);
@@ -158,7 +159,7 @@ impl Exporter<'_> {
                 Some("zstd") => endpoint.set("compression", text("zstd")),
                 Some(_) => report.note(self.place, "gzip replaces its `compression`"),
             }
-            // A variable may hold the path.
+            // The URL's path may be inside a variable.
             let has_variable = url.contains(|c: char| !c.is_ascii() || c == '$');
             if protocol == "otlp/http" && (has_variable || url.contains("/api/v1/otlp")) {
                 let note = "if Prometheus, Cortex or Thanos promotes `service.name` or \
@@ -169,13 +170,13 @@ impl Exporter<'_> {
             endpoint.set("resource", Mapping::default().into_node());
         }
         endpoint.set("send_exemplars", text("true"));
-        move_keys(EXPORTER, &mut self.settings, &mut endpoint);
+        move_keys(EXPORTER_KEYS, &mut self.settings, &mut endpoint);
         self.convert_headers(&mut endpoint);
         self.convert_tls(tls, &["tls_config"], &mut endpoint, report);
         if let Some((kind, settings)) = auth {
             self.convert_auth(kind, settings, &mut endpoint, report);
         }
-        report_rest(self.place, &self.settings, report);
+        report_remaining_keys(self.place, &self.settings, report);
         endpoint
     }
 
@@ -189,8 +190,9 @@ impl Exporter<'_> {
         if protocol == "remote_write" || given.starts_with("https://") {
             return given;
         }
-        let [is_insecure, is_secure] = [true, false].map(|value| is(Some(&insecure), value));
-        // A variable may hold the scheme, or decide it.
+        let [is_insecure, is_secure] =
+            [true, false].map(|value| is_boolean(Some(&insecure), value));
+        // The scheme may be inside a variable, or depend on one.
         if !given.starts_with(|c: char| c.is_ascii() && c != '$') || is_insecure == is_secure {
             endpoint.set("plaintext", insecure);
             return given;
@@ -202,30 +204,31 @@ impl Exporter<'_> {
         format!("{}://{address}", if is_insecure { "http" } else { "https" })
     }
 
-    /// Converts what the exporter of remote write does to names and labels.
+    /// Converts the changes that the collector's remote-write exporter makes to metric names and
+    /// labels.
     fn convert_names(&mut self, endpoint: &mut Mapping, report: &mut Report) {
         let labels = self.settings.take_mapping("external_labels");
         let mut rules = Vec::from_iter(labels.entries().iter().map(default_label));
-        if is(
+        if is_boolean(
             self.settings.take_mapping("target_info").get("enabled"),
             false,
         ) {
-            let rule = matching("__name__", "target_info").with("action", text("drop"));
+            let rule = rule_matching("__name__", "target_info").with("action", text("drop"));
             rules.push(rule.into_node());
         } else {
             let advice = "remote write sends it only if a page has it: send OTLP, or give the \
                           exporter `target_info: {enabled: false}` if no query needs it";
-            report.lost(&format!("{}: `target_info`", self.place), advice);
+            report.not_converted(&format!("{}: `target_info`", self.place), advice);
         }
         let namespace = self.settings.take_text("namespace");
-        if let Some(prefix) = namespace.filter(|it| !it.is_empty()) {
-            let rule = matching("__name__", "(.+)").with("target_label", text("__name__"));
+        if let Some(prefix) = namespace.filter(|prefix| !prefix.is_empty()) {
+            let rule = rule_matching("__name__", "(.+)").with("target_label", text("__name__"));
             let rule = rule.with("replacement", text(&format!("{prefix}_$1")));
             rules.push(rule.into_node());
         }
         endpoint.append("write_relabel_configs", rules);
         endpoint.set("send_native_histograms", text("true"));
-        let usual = match is(self.settings.take("add_metric_suffixes").as_ref(), false) {
+        let usual = match is_boolean(self.settings.take("add_metric_suffixes").as_ref(), false) {
             true => text("UnderscoreEscapingWithoutSuffixes"),
             false => text("UnderscoreEscapingWithSuffixes"),
         };
@@ -238,23 +241,23 @@ impl Exporter<'_> {
             return;
         };
         let mut headers = Vec::new();
-        for one in items(given.clone()) {
+        for node in items(given.clone()) {
             match (
-                Mapping::of(&one),
-                one.child("name").and_then(as_text),
-                one.child("value"),
+                Mapping::of(&node),
+                node.child("name").and_then(as_text),
+                node.child("value"),
             ) {
                 (_, Some(name), Some(value)) => headers.push((name.to_owned(), value.clone())),
                 (Some(all), ..) => headers.extend(
                     all.entries()
                         .iter()
-                        .map(|it| (it.key.clone(), it.node.clone())),
+                        .map(|entry| (entry.key.clone(), entry.node.clone())),
                 ),
                 _ => return endpoint.mark_unconverted("headers", given),
             }
         }
         for (name, value) in headers {
-            let token = as_text(&value).and_then(|it| it.strip_prefix("Bearer "));
+            let token = as_text(&value).and_then(|header| header.strip_prefix("Bearer "));
             match (name.eq_ignore_ascii_case("authorization"), token) {
                 (true, Some(it)) => endpoint.set_path(&["authorization", "credentials"], text(it)),
                 (true, None) => endpoint.set("authorization_header", value),
@@ -265,35 +268,35 @@ impl Exporter<'_> {
 
     fn convert_tls(&self, mut tls: Mapping, path: &[&str], to: &mut Mapping, report: &mut Report) {
         let mut own = Mapping::default();
-        move_keys(TLS, &mut tls, &mut own);
+        move_keys(TLS_KEYS, &mut tls, &mut own);
         for key in ["min_version", "max_version"] {
             if let Some(version) = tls.take_text(key) {
-                let digits = version.replace(|one: char| !one.is_ascii_digit(), "");
+                let digits = version.replace(|character: char| !character.is_ascii_digit(), "");
                 own.set(key, text(&format!("TLS{digits}")));
             }
         }
         if !own.entries().is_empty() {
             to.set_path(path, own.into_node());
         }
-        report_rest(self.place, &tls, report);
+        report_remaining_keys(self.place, &tls, report);
     }
 
     fn convert_auth(&self, kind: &str, mut auth: Mapping, to: &mut Mapping, report: &mut Report) {
         let place = format!("{}: authenticator {kind}", self.place);
         let keys = match kind {
-            "basicauth" | "basic" => BASIC,
-            "bearertokenauth" | "bearer" => BEARER,
-            "oauth2client" | "oauth2" => OAUTH2,
-            "sigv4auth" | "sigv4" => SIGV4,
+            "basicauth" | "basic" => BASIC_AUTH_KEYS,
+            "bearertokenauth" | "bearer" => BEARER_KEYS,
+            "oauth2client" | "oauth2" => OAUTH2_KEYS,
+            "sigv4auth" | "sigv4" => SIGV4_KEYS,
             "googleclientauth" if auth.entries().is_empty() => {
                 return to.set("google_iam", auth.into_node());
             }
             _ => {
-                report.lost(&place, "there is no equivalent");
+                report.not_converted(&place, "there is no equivalent");
                 return to.mark_unconverted("auth", text(kind));
             }
         };
-        if keys == SIGV4 {
+        if keys == SIGV4_KEYS {
             to.set("sigv4", Mapping::default().into_node());
         }
         auth.flatten("client_auth");
@@ -301,6 +304,6 @@ impl Exporter<'_> {
         move_keys(keys, &mut auth, to);
         let tls = auth.take_mapping("tls");
         self.convert_tls(tls, &["oauth2", "tls_config"], to, report);
-        report_rest(&place, &auth, report);
+        report_remaining_keys(&place, &auth, report);
     }
 }

@@ -1,7 +1,8 @@
 //! Collects the messages for the user about a configuration conversion, and formats them as lines
 //! or as a YAML comment.
 
-/// Notes name flags and keys but never their values, which may be secrets.
+/// The messages about a conversion. They name flags and keys but never their values, which may be
+/// secrets.
 #[derive(Default)]
 pub(super) struct Report {
     losses: Vec<String>,
@@ -11,7 +12,7 @@ pub(super) struct Report {
 
 impl Report {
     /// Records a feature of the input that could not be converted.
-    pub(super) fn lost(&mut self, what: &str, reason: &str) {
+    pub(super) fn not_converted(&mut self, what: &str, reason: &str) {
         add_once(&mut self.losses, format!("not converted: {what}: {reason}"));
     }
 
@@ -21,7 +22,7 @@ impl Report {
     }
 
     /// Records data other than scraped metrics, for which the old agent has to keep running.
-    pub(super) fn stays(&mut self, agent: &str, what: &str) {
+    pub(super) fn needs_old_agent(&mut self, agent: &str, what: &str) {
         add_once(&mut self.notes, format!("stays in {agent}: {what}"));
     }
 

@@ -29,7 +29,7 @@ pub(super) fn as_text(node: &Node) -> Option<&str> {
 }
 
 /// Whether a node is this truth value, in any of its spellings.
-pub(super) fn is(node: Option<&Node>, value: bool) -> bool {
+pub(super) fn is_boolean(node: Option<&Node>, value: bool) -> bool {
     let text = node.and_then(as_text).unwrap_or_default();
     let words = [["false", "no", "off"], ["true", "yes", "on"]][usize::from(value)];
     words.contains(&&*text.to_lowercase())
@@ -88,7 +88,7 @@ impl Mapping {
         self.get(key).and_then(Self::of).unwrap_or_default()
     }
 
-    /// Like `mapping`, and removes it. Another kind of value stays.
+    /// Like `mapping`, but also removes the key. A value that is not a mapping is left in place.
     pub(super) fn take_mapping(&mut self, key: &str) -> Self {
         let inner = self.get(key).and_then(Self::of);
         inner.inspect(|_| drop(self.take(key))).unwrap_or_default()
@@ -179,7 +179,7 @@ impl Mapping {
 }
 
 /// The beginning of a relabelling rule for series whose `label` matches `regex`.
-pub(super) fn matching(label: &str, regex: &str) -> Mapping {
+pub(super) fn rule_matching(label: &str, regex: &str) -> Mapping {
     Mapping::default()
         .with("source_labels", list(vec![text(label)]))
         .with("regex", text(regex))

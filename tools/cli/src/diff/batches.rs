@@ -1,12 +1,14 @@
-//! Scrapes the targets on a few threads, and compares their series with the receiver's, a batch of
-//! units for each query. Only the series of one batch and of the running scrapes are in memory,
-//! and the results of aggregation, which are compared last.
+//! Scrapes the targets on a few threads, and compares their series with the receiver's.
+//!
+//! A *unit* is a set of targets whose series share `job` and `instance` (see `plan`). Each query
+//! covers a batch of units. Memory holds only the series of one batch and of the running scrapes,
+//! and the outputs of aggregation, which are compared last.
 
 use super::findings::Findings;
-use super::outlet::{Outlet, Sent};
-use super::plan::{Key, Plan};
+use super::outlet::{Destination, SentSeries};
+use super::plan::{Plan, UnitKey};
 use super::progress::Progress;
-use super::receiver::Receiver;
+use super::receiver::QueryClient;
 use super::renames;
 use regex_automata::meta::Regex;
 use ringscrape_model::labels::Labels;
@@ -18,54 +20,55 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::mpsc;
 
 /// A batch is queried when it has this many series or units.
-const BATCH_SERIES: usize = 20_000;
-const BATCH_UNITS: usize = 200;
+const BATCH_SERIES_MAX: usize = 20_000;
+const BATCH_UNITS_MAX: usize = 200;
 
-pub(super) struct Work<'a> {
+pub(super) struct Comparison<'a> {
     pub(super) plan: &'a Plan,
-    pub(super) outlet: &'a Outlet,
-    pub(super) receiver: &'a Receiver,
+    pub(super) outlet: &'a Destination,
+    pub(super) receiver: &'a QueryClient,
     pub(super) ignored: Option<&'a Regex>,
     /// Whether only some jobs are scraped.
     pub(super) has_chosen_jobs: bool,
 }
 
 /// One scrape: the index of its unit, the series that would be sent, and its error.
-type Prediction<'a> = (usize, &'a Target, Sent, Option<String>);
+type Prediction<'a> = (usize, &'a Target, SentSeries, Option<String>);
 
 /// What would be sent for one unit.
 #[derive(Default)]
-struct Expected<'a> {
+struct ExpectedSeries<'a> {
     scrapes: usize,
     series: BTreeSet<Labels>,
     /// The targets that have failed, each with its error and its automatic series.
     failed: Vec<(&'a Target, String, Vec<Labels>)>,
-    /// Whether targets that are not scraped may have series with this key too.
+    /// Whether targets that this run does not scrape may also have series with this unit's key.
     is_partial: bool,
 }
 
 /// The units of one query, by the key that the old agent gives them.
 #[derive(Default)]
 struct Batch<'a> {
-    units: BTreeMap<Key, Expected<'a>>,
+    units: BTreeMap<UnitKey, ExpectedSeries<'a>>,
     series: usize,
     /// The results of aggregation of all scrapes so far.
-    results: BTreeSet<Labels>,
+    aggregates: BTreeSet<Labels>,
 }
 
-impl<'a> Work<'a> {
+impl<'a> Comparison<'a> {
     pub(super) fn run(&self, concurrency: usize, findings: &mut Findings) -> Result<(), String> {
         let scraper = Scraper::new().map_err(|error| format!("cannot start: {error}"))?;
         let units = self.plan.units.iter().enumerate();
         let targets: Vec<(usize, &'a Target)> = units
-            .flat_map(|(index, unit)| unit.targets.iter().map(move |one| (index, &**one)))
+            .flat_map(|(index, unit)| unit.targets.iter().map(move |target| (index, &**target)))
             .collect();
-        let (next, outlet) = (AtomicUsize::new(0), self.outlet);
+        let next = AtomicUsize::new(0);
+        let outlet = self.outlet;
         let scrape_all = |predictions: mpsc::SyncSender<Prediction<'a>>| {
             while let Some(&(unit, target)) = targets.get(next.fetch_add(1, Ordering::Relaxed)) {
                 let scraped = scraper.scrape(target);
                 let prediction = (unit, target, outlet.sent(&scraped), scraped.error);
-                // The comparison has failed if nobody receives.
+                // The channel is closed only if the comparison has failed.
                 if predictions.send(prediction).is_err() {
                     break;
                 }
@@ -74,7 +77,8 @@ impl<'a> Work<'a> {
         std::thread::scope(|scope| {
             let (sender, predictions) = mpsc::sync_channel(0);
             for _ in 0..concurrency.min(targets.len()) {
-                let (sender, thread) = (sender.clone(), std::thread::Builder::new());
+                let sender = sender.clone();
+                let thread = std::thread::Builder::new();
                 let started = thread.spawn_scoped(scope, || scrape_all(sender));
                 started.map_err(|error| format!("cannot start a thread: {error}"))?;
             }
@@ -89,32 +93,34 @@ impl<'a> Work<'a> {
         mut progress: Progress,
         findings: &mut Findings,
     ) -> Result<(), String> {
-        let mut open: HashMap<usize, Expected> = HashMap::new();
-        // With `honor_labels`, any target may have series of any key. They wait until the end.
-        let mut foreign: BTreeMap<Key, BTreeSet<Labels>> = BTreeMap::new();
+        let mut open: HashMap<usize, ExpectedSeries> = HashMap::new();
+        // With `honor_labels`, a target may have series with the key of another unit. Such series
+        // are compared at the end.
+        let mut foreign: BTreeMap<UnitKey, BTreeSet<Labels>> = BTreeMap::new();
         let mut batch = Batch::default();
         for (
             index,
             target,
-            Sent {
+            SentSeries {
                 raw: series,
-                results,
+                aggregates: results,
             },
             error,
         ) in predictions
         {
-            batch.results.extend(results);
+            batch.aggregates.extend(results);
             findings.targets_scraped += 1;
             progress.advance();
-            let (unit, expected) = (&self.plan.units[index], open.entry(index).or_default());
+            let unit = &self.plan.units[index];
+            let expected = open.entry(index).or_default();
             expected.scrapes += 1;
             if let Some(error) = error {
                 expected.failed.push((target, error, series));
             } else {
-                for one in series {
-                    match self.plan.key(&one) {
-                        key if key == unit.key => expected.series.insert(one),
-                        key => foreign.entry(key).or_default().insert(one),
+                for labels in series {
+                    match self.plan.key(&labels) {
+                        key if key == unit.key => expected.series.insert(labels),
+                        key => foreign.entry(key).or_default().insert(labels),
                     };
                 }
             }
@@ -126,41 +132,45 @@ impl<'a> Work<'a> {
         self.compare(&mut batch, findings)?;
         for key in &self.plan.unpaired {
             if !foreign.contains_key(key) {
-                findings.lose_target(&key[0], &key[1]);
+                findings.add_gone_target(&key[0], &key[1]);
             }
         }
         let mut compared = BTreeSet::from_iter(foreign.keys().cloned());
         compared.extend(self.plan.units.iter().map(|unit| unit.old_key.clone()));
         for (key, series) in foreign {
-            let is_of_unit = (self.plan.units).binary_search_by(|unit| unit.key.cmp(&key));
-            let expected = Expected {
+            let is_of_unit = self.plan.units.binary_search_by(|unit| unit.key.cmp(&key));
+            let expected = ExpectedSeries {
                 series,
                 is_partial: self.plan.is_sampled || is_of_unit.is_ok(),
-                ..Expected::default()
+                ..ExpectedSeries::default()
             };
             self.add(&mut batch, key, expected, findings)?;
         }
         self.compare(&mut batch, findings)?;
-        self.compare_results(&batch.results, &compared, findings)
+        self.compare_aggregates(&batch.aggregates, &compared, findings)
     }
 
-    /// The receiver's other series with the keys in `compared` have been reported already.
-    fn compare_results(
+    /// Compares the outputs of aggregation. The receiver's other series with the keys in `compared`
+    /// have been reported already.
+    fn compare_aggregates(
         &self,
         results: &BTreeSet<Labels>,
-        compared: &BTreeSet<Key>,
+        compared: &BTreeSet<UnitKey>,
         findings: &mut Findings,
     ) -> Result<(), String> {
         let is_partial =
             self.plan.is_sampled || self.has_chosen_jobs || findings.failing.total() > 0;
         let mut by_name = BTreeMap::<&str, Vec<&Labels>>::new();
-        for one in results.iter().filter(|one| !self.is_ignored(one)) {
-            by_name.entry(name(one)).or_default().push(one);
+        for labels in results.iter().filter(|labels| !self.is_ignored(labels)) {
+            by_name.entry(name(labels)).or_default().push(labels);
         }
         for (name, new) in by_name {
             let delivered = self.receiver.query(&self.plan.query_name(name, &new))?;
-            let mut old = BTreeSet::from_iter(delivered.iter().map(|(one, _)| with_any_range(one)));
-            old.retain(|one| results.contains(one) || !compared.contains(&self.plan.key(one)));
+            let mut old =
+                BTreeSet::from_iter(delivered.iter().map(|(labels, _)| with_any_range(labels)));
+            old.retain(|labels| {
+                results.contains(labels) || !compared.contains(&self.plan.key(labels))
+            });
             report(
                 &old,
                 &new.into_iter().cloned().collect(),
@@ -179,13 +189,13 @@ impl<'a> Work<'a> {
     fn add(
         &self,
         batch: &mut Batch<'a>,
-        key: Key,
-        expected: Expected<'a>,
+        key: UnitKey,
+        expected: ExpectedSeries<'a>,
         findings: &mut Findings,
     ) -> Result<(), String> {
         batch.series += expected.series.len();
         batch.units.insert(key, expected);
-        match batch.series >= BATCH_SERIES || batch.units.len() >= BATCH_UNITS {
+        match batch.series >= BATCH_SERIES_MAX || batch.units.len() >= BATCH_UNITS_MAX {
             true => self.compare(batch, findings),
             false => Ok(()),
         }
@@ -195,16 +205,16 @@ impl<'a> Work<'a> {
         if batch.units.is_empty() {
             return Ok(());
         }
-        let keys: Vec<&Key> = batch.units.keys().collect();
+        let keys: Vec<&UnitKey> = batch.units.keys().collect();
         let series = Vec::from_iter(batch.units.values().flat_map(|unit| &unit.series));
-        let mut delivered: HashMap<Key, Vec<(Labels, bool)>> = HashMap::new();
+        let mut delivered: HashMap<UnitKey, Vec<(Labels, bool)>> = HashMap::new();
         let mut found = self.receiver.query(&self.plan.query(&keys, &series))?;
-        found.retain(|(one, _)| !batch.results.contains(&with_any_range(one)));
-        for one in found {
+        found.retain(|(labels, _)| !batch.aggregates.contains(&with_any_range(labels)));
+        for result in found {
             delivered
-                .entry(self.plan.key(&one.0))
+                .entry(self.plan.key(&result.0))
                 .or_default()
-                .push(one);
+                .push(result);
         }
         batch.series = 0;
         for (key, expected) in std::mem::take(&mut batch.units) {
@@ -216,7 +226,7 @@ impl<'a> Work<'a> {
 
     fn compare_unit(
         &self,
-        mut expected: Expected<'a>,
+        mut expected: ExpectedSeries<'a>,
         delivered: Vec<(Labels, bool)>,
         findings: &mut Findings,
     ) {
@@ -230,35 +240,36 @@ impl<'a> Work<'a> {
                 // Without the address, the errors of all targets with one fault are equal.
                 let reason = error.replace(&target.url_parts().authority, "TARGET");
                 let job = &target.scrape_config.job_name;
-                findings.fail(job, &target.scrape_url, &reason, 1);
+                findings.add_failing(job, &target.scrape_url, &reason, 1);
                 expected.is_partial = true;
             }
         }
         let mut new = expected.series;
-        new.retain(|one| !self.is_ignored(one));
+        new.retain(|labels| !self.is_ignored(labels));
         let mut old = BTreeSet::new();
-        for (one, _) in delivered {
-            if is_of_rule(name(&one)) && !new.contains(&one) {
-                findings.series_of_rules += 1;
-            } else if !self.is_ignored(&one) {
-                old.insert(one);
+        for (labels, _) in delivered {
+            if is_rule_output(name(&labels)) && !new.contains(&labels) {
+                findings.rule_output_series += 1;
+            } else if !self.is_ignored(&labels) {
+                old.insert(labels);
             }
         }
         report(&old, &new, expected.is_partial, findings);
     }
 }
 
-/// If `new` `is_partial`, no series is known to be gone.
+/// Records the differences between `old` and `new`. If `is_partial`, `new` is incomplete, so no
+/// series is reported as gone.
 fn report(
     old: &BTreeSet<Labels>,
     new: &BTreeSet<Labels>,
     is_partial: bool,
     findings: &mut Findings,
 ) {
-    let changes = renames::between(old, new);
-    findings.same += changes.same;
+    let changes = renames::compare_series(old, new);
+    findings.unchanged_series += changes.same;
     for (before, after) in changes.renamed {
-        findings.rename(&renames::pattern(before, after), before, after);
+        findings.rename(&renames::rename_pattern(before, after), before, after);
     }
     for series in changes.new {
         findings.new.add_series(series);
@@ -282,6 +293,6 @@ fn name(series: &Labels) -> &str {
 
 /// Whether a name is that of an alert, or has the form `level:metric:operations` of a recording
 /// rule. The receiver makes such series itself, often with the labels of a target.
-fn is_of_rule(name: &str) -> bool {
+fn is_rule_output(name: &str) -> bool {
     matches!(name, "ALERTS" | "ALERTS_FOR_STATE") || name.matches(':').count() >= 2
 }

@@ -3,9 +3,10 @@
 use ringscrape_model::labels::Labels;
 use std::collections::BTreeMap;
 
-/// What belongs to further groups is counted in one group named `OTHERS`.
+/// The maximum number of groups. Findings for further groups are counted together in
+/// `OVERFLOW_GROUP`.
 const GROUPS_MAX: usize = 10_000;
-const OTHERS: &str = "(others)";
+const OVERFLOW_GROUP: &str = "(others)";
 
 #[derive(Default)]
 pub(super) struct Findings {
@@ -15,19 +16,19 @@ pub(super) struct Findings {
     pub(super) targets_scraped: u64,
     /// The targets that fail, and that the old agent cannot scrape either.
     pub(super) targets_down_already: u64,
-    /// By job and reason.
+    /// The targets that would fail, by job and reason.
     pub(super) failing: Groups,
     /// The targets that only the old agent has, by job.
     pub(super) gone_targets: Groups,
     pub(super) failing_sources: Vec<String>,
-    pub(super) same: u64,
-    /// By pattern.
+    pub(super) unchanged_series: u64,
+    /// The series whose name or labels would change, by the pattern of the change.
     pub(super) renamed: Groups,
-    /// Both by job and metric.
+    /// The series that would appear (`new`) and disappear (`gone`), by job and metric.
     pub(super) new: Groups,
     pub(super) gone: Groups,
     /// The series that were left out, because the receiver's own rules make them.
-    pub(super) series_of_rules: u64,
+    pub(super) rule_output_series: u64,
     pub(super) notes: Vec<String>,
 }
 
@@ -50,29 +51,33 @@ impl Findings {
     }
 
     /// Records `count` targets that would fail, of which `url` is one.
-    pub(super) fn fail(&mut self, job: &str, url: &str, reason: &str, count: u64) {
-        (self.failing).add(&[job, reason], count, || vec![url.to_owned()]);
+    pub(super) fn add_failing(&mut self, job: &str, url: &str, reason: &str, count: u64) {
+        self.failing
+            .add(&[job, reason], count, || vec![url.to_owned()]);
     }
 
-    pub(super) fn lose_target(&mut self, job: &str, instance: &str) {
-        (self.gone_targets).add(&[job], 1, || vec![instance.to_owned()]);
+    pub(super) fn add_gone_target(&mut self, job: &str, instance: &str) {
+        self.gone_targets
+            .add(&[job], 1, || vec![instance.to_owned()]);
     }
 
     pub(super) fn rename(&mut self, pattern: &str, before: &Labels, after: &Labels) {
-        (self.renamed).add(&[pattern], 1, || vec![written(before), written(after)]);
+        self.renamed.add(&[pattern], 1, || {
+            vec![promql_text(before), promql_text(after)]
+        });
     }
 }
 
 impl Groups {
     pub(super) fn add_series(&mut self, series: &Labels) {
         let key = [series.get("job"), series.get("__name__")];
-        self.add(&key, 1, || vec![written(series)]);
+        self.add(&key, 1, || vec![promql_text(series)]);
     }
 
     fn add(&mut self, key: &[&str], count: u64, example: impl FnOnce() -> Vec<String>) {
         let mut key: Vec<String> = key.iter().map(|part| (*part).to_owned()).collect();
         if self.0.len() >= GROUPS_MAX && !self.0.contains_key(&key) {
-            key.fill(OTHERS.to_owned());
+            key.fill(OVERFLOW_GROUP.to_owned());
         }
         let group = self.0.entry(key).or_insert_with(|| Group {
             count: 0,
@@ -94,7 +99,7 @@ impl Groups {
 }
 
 /// A series as PromQL writes it.
-fn written(series: &Labels) -> String {
+fn promql_text(series: &Labels) -> String {
     let labels = series.iter().filter(|(name, _)| *name != "__name__");
     let labels = Vec::from_iter(labels.map(|(name, value)| format!("{name}={value:?}")));
     format!("{}{{{}}}", series.get("__name__"), labels.join(","))

@@ -16,9 +16,9 @@ use crate::text::Text;
 use crate::trust::TrustFlags;
 use clap::Args;
 use findings::Findings;
-use outlet::Outlet;
+use outlet::Destination;
 use plan::Plan;
-use receiver::{QueryArguments, Receiver};
+use receiver::{QueryArguments, QueryClient};
 use regex_automata::meta::Regex;
 use ringscrape_config::{Config, ScrapeConfig};
 use ringscrape_discovery::{SourceStatus, State, find_all_once};
@@ -31,7 +31,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 /// The exit code when something would change.
-const DIFFERENT: u8 = 3;
+const EXIT_DIFFERENT: u8 = 3;
 
 #[derive(Debug, Args)]
 #[command(after_help = "\
@@ -52,7 +52,7 @@ pub(crate) struct DiffArguments {
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..))]
     sample: Option<u32>,
     /// Leave out the metrics whose whole name matches this regular expression.
-    #[arg(long, value_name = "REGEX", value_parser = whole_match)]
+    #[arg(long, value_name = "REGEX", value_parser = parse_anchored_regex)]
     ignore: Option<Regex>,
     /// Name or URL of the `remote_write` endpoint to compare. Defaults to the first.
     #[arg(long, value_name = "NAME")]
@@ -84,7 +84,7 @@ pub(crate) struct DiffArguments {
     query: QueryArguments,
 }
 
-fn whole_match(pattern: &str) -> Result<Regex, String> {
+fn parse_anchored_regex(pattern: &str) -> Result<Regex, String> {
     regex_syntax::parse(pattern).map_err(|error| error.to_string())?;
     Regex::new(&format!("^(?s:{pattern})$")).map_err(|error| error.to_string())
 }
@@ -112,15 +112,15 @@ pub(crate) fn run(arguments: &DiffArguments) -> ExitCode {
     }
     match findings.is_same() {
         true => ExitCode::SUCCESS,
-        false => ExitCode::from(DIFFERENT),
+        false => ExitCode::from(EXIT_DIFFERENT),
     }
 }
 
 fn compare(arguments: &DiffArguments, config: &Config) -> Result<Findings, String> {
     let mut findings = Findings::default();
     findings.notes.extend_from_slice(config.notes());
-    let outlet = Outlet::choose(config, arguments.endpoint.as_deref(), &mut findings.notes)?;
-    let mut receiver = Receiver::new(outlet.endpoint(), &arguments.query, arguments.timeout)?;
+    let outlet = Destination::choose(config, arguments.endpoint.as_deref(), &mut findings.notes)?;
+    let mut receiver = QueryClient::new(outlet.endpoint(), &arguments.query, arguments.timeout)?;
     let tenant = outlet.tenant(arguments.tenant.as_deref())?;
     findings.receiver = receiver.address();
     let mut targets = discover(arguments, config, &mut findings)?;
@@ -137,14 +137,14 @@ fn compare(arguments: &DiffArguments, config: &Config) -> Result<Findings, Strin
         ));
     }
     let mut plan = Plan::new(targets, &outlet);
-    plan.ask(&receiver, arguments.selector.as_deref(), &mut findings)?;
+    plan.pair_with_receiver(&receiver, arguments.selector.as_deref(), &mut findings)?;
     if !arguments.job.is_empty() {
         plan.forget_other_jobs(&arguments.job);
     }
     if let Some(count) = arguments.sample {
         plan.sample(count as usize);
     }
-    let work = batches::Work {
+    let work = batches::Comparison {
         plan: &plan,
         outlet: &outlet,
         receiver: &receiver,
@@ -168,8 +168,9 @@ fn discover(
     let mut targets = Vec::new();
     for (job, found) in jobs.iter().zip(found) {
         if let Some(first) = found.failed.first() {
-            let (address, count) = (first.discovered.get("__address__"), found.failed_count);
-            findings.fail(&job.job_name, address, &first.reason, count);
+            let address = first.discovered.get("__address__");
+            let count = found.failed_count;
+            findings.add_failing(&job.job_name, address, &first.reason, count);
             findings.targets_found += count;
         }
         let mut seen = HashSet::new();
@@ -179,7 +180,7 @@ fn discover(
         findings.targets_found += own.len() as u64;
         if let Some(first) = own.first().filter(|_| found.target_limit_exceeded) {
             let reason = "the job has more targets than its `target_limit`";
-            findings.fail(&job.job_name, &first.scrape_url, reason, own.len() as u64);
+            findings.add_failing(&job.job_name, &first.scrape_url, reason, own.len() as u64);
         } else {
             targets.extend(own);
         }
@@ -209,7 +210,8 @@ fn jobs(
     }
     if let Some(name) = wanted.iter().find(|name| !is_in(&jobs, name)) {
         let known: Vec<&str> = jobs.iter().map(|job| job.job_name.as_str()).collect();
-        let (file, known) = (arguments.file.display(), known.join(", "));
+        let file = arguments.file.display();
+        let known = known.join(", ");
         return Err(format!("{file} has no job {name:?}; its jobs are: {known}"));
     }
     jobs.retain(|job| wanted.is_empty() || wanted.contains(&job.job_name));
@@ -220,10 +222,13 @@ fn note_failures(sources: Vec<SourceStatus>, findings: &mut Findings) {
     for source in sources {
         let cause = match source.state {
             State::Up => continue,
-            State::Starting => "no answer within --timeout".to_owned(),
+            State::Starting => "no response within --timeout".to_owned(),
             State::Failing => source.last_error,
         };
-        let (kind, description) = (source.kind, source.description);
-        (findings.failing_sources).push(format!("{kind} ({description}): {cause}"));
+        let kind = source.kind;
+        let description = source.description;
+        findings
+            .failing_sources
+            .push(format!("{kind} ({description}): {cause}"));
     }
 }

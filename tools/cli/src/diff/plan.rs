@@ -4,8 +4,8 @@
 //! `instance`, and targets that share both are compared together.
 
 use super::findings::Findings;
-use super::outlet::Outlet;
-use super::receiver::{Receiver, is_plain_name, matcher};
+use super::outlet::Destination;
+use super::receiver::{QueryClient, is_plain_name, matcher};
 use ringscrape_model::labels::Labels;
 use ringscrape_target::Target;
 use std::collections::{BTreeMap, BTreeSet};
@@ -15,40 +15,40 @@ use std::sync::Arc;
 const UNIT_TARGETS_MAX: usize = 20;
 
 /// The values of the labels that identify a unit: `job`, `instance` and sometimes a third.
-pub(super) type Key = Vec<String>;
+pub(super) type UnitKey = Vec<String>;
 
 /// The targets whose series have the same key.
 pub(super) struct Unit {
-    pub(super) key: Key,
+    pub(super) key: UnitKey,
     /// The key that the old agent gives them.
-    pub(super) old_key: Key,
+    pub(super) old_key: UnitKey,
     pub(super) targets: Vec<Arc<Target>>,
 }
 
 pub(super) struct Plan {
-    /// The labels of a key.
-    names: Vec<String>,
+    /// The names of the labels that make up a key.
+    key_labels: Vec<String>,
     /// Ordered by key.
     pub(super) units: Vec<Unit>,
-    /// The targets at the receiver that no unit stands for.
-    pub(super) unpaired: BTreeSet<Key>,
+    /// The receiver's targets that no unit is paired with.
+    pub(super) unpaired: BTreeSet<UnitKey>,
     pub(super) is_sampled: bool,
     /// The labels that the endpoint adds to every target. They tell the old agent's series from
     /// those of other agents.
-    added: Vec<(String, String)>,
-    /// The user's matchers, which take the place of `added`.
+    added_labels: Vec<(String, String)>,
+    /// The user's matchers, which take the place of `added_labels`.
     selector: Option<String>,
     sends_up: bool,
 }
 
 impl Plan {
-    pub(super) fn new(targets: Vec<Arc<Target>>, outlet: &Outlet) -> Self {
+    pub(super) fn new(targets: Vec<Arc<Target>>, outlet: &Destination) -> Self {
         let mut plan = Self {
-            names: vec!["job".to_owned(), "instance".to_owned()],
+            key_labels: vec!["job".to_owned(), "instance".to_owned()],
             units: Vec::new(),
             unpaired: BTreeSet::new(),
             is_sampled: false,
-            added: Vec::new(),
+            added_labels: Vec::new(),
             selector: None,
             sends_up: false,
         };
@@ -64,10 +64,12 @@ impl Plan {
                     && target.labels.get(name).is_empty()
                     && ups.iter().all(|other| other.get(name) == value)
             });
-            plan.added = (added.map(|(name, value)| (name.into(), value.into()))).collect();
+            plan.added_labels = added
+                .map(|(name, value)| (name.into(), value.into()))
+                .collect();
         }
-        plan.names.extend(third_label(&ups));
-        let mut units: BTreeMap<Key, Vec<Arc<Target>>> = BTreeMap::new();
+        plan.key_labels.extend(third_label(&ups));
+        let mut units: BTreeMap<UnitKey, Vec<Arc<Target>>> = BTreeMap::new();
         for (target, up) in targets.into_iter().zip(&ups) {
             units.entry(plan.key(up)).or_default().push(target);
         }
@@ -80,36 +82,39 @@ impl Plan {
         plan
     }
 
-    pub(super) fn key(&self, series: &Labels) -> Key {
-        let values = self.names.iter().map(|name| series.get(name).to_owned());
+    pub(super) fn key(&self, series: &Labels) -> UnitKey {
+        let values = self
+            .key_labels
+            .iter()
+            .map(|name| series.get(name).to_owned());
         values.collect()
     }
 
     /// Asks the receiver for the old agent's targets, and pairs the units with them.
-    pub(super) fn ask(
+    pub(super) fn pair_with_receiver(
         &mut self,
-        receiver: &Receiver,
+        receiver: &QueryClient,
         selector: Option<&str>,
         findings: &mut Findings,
     ) -> Result<(), String> {
         if let Some(selector) = selector {
-            self.added.clear();
+            self.added_labels.clear();
             let matchers = selector.trim().trim_matches(['{', '}', ',']);
             self.selector = Some(matchers.to_owned()).filter(|text| !text.is_empty());
         }
-        let mut listed = self.list(receiver)?;
-        if listed.is_empty() && self.sends_up && !self.added.is_empty() {
-            for (name, value) in std::mem::take(&mut self.added) {
+        let mut listed = self.receiver_targets(receiver)?;
+        if listed.is_empty() && self.sends_up && !self.added_labels.is_empty() {
+            for (name, value) in std::mem::take(&mut self.added_labels) {
                 let matcher = matcher(&name, [value.as_str()]);
                 match receiver.query(&format!("count(up{{{matcher}}})"))?.len() {
                     0 => findings.notes.push(format!(
                         "the receiver has no target with {matcher}; if it has series of other \
                          agents too, leave them out with --selector"
                     )),
-                    _ => self.added.push((name, value)),
+                    _ => self.added_labels.push((name, value)),
                 }
             }
-            listed = self.list(receiver)?;
+            listed = self.receiver_targets(receiver)?;
         }
         if listed.is_empty() && self.sends_up {
             let note = "the receiver has no current `up`: does the old agent run, and is this its \
@@ -120,27 +125,28 @@ impl Plan {
         Ok(())
     }
 
-    fn list(&self, receiver: &Receiver) -> Result<BTreeSet<Key>, String> {
-        let (names, matchers) = (self.names.join(","), self.scope(&[]).join(","));
+    fn receiver_targets(&self, receiver: &QueryClient) -> Result<BTreeSet<UnitKey>, String> {
+        let names = self.key_labels.join(",");
+        let matchers = self.agent_matchers(&[]).join(",");
         let found = receiver.query(&format!("count by ({names}) (up{{{matchers}}})"))?;
         Ok(found.iter().map(|(labels, _)| self.key(labels)).collect())
     }
 
-    /// The matchers for the old agent's series. One of `series` may have a value of its own in
-    /// place of an external label.
-    fn scope(&self, series: &[&Labels]) -> Vec<String> {
-        let matchers = self.added.iter().map(|(name, value)| {
-            let own = series.iter().map(|one| one.get(name));
+    /// The matchers that select the old agent's series. They also allow the values with which any
+    /// of `series` overrides an external label.
+    fn agent_matchers(&self, series: &[&Labels]) -> Vec<String> {
+        let matchers = self.added_labels.iter().map(|(name, value)| {
+            let own = series.iter().map(|labels| labels.get(name));
             matcher(name, BTreeSet::from_iter(own.chain([value.as_str()])))
         });
         matchers.chain(self.selector.clone()).collect()
     }
 
     /// A query that selects at least the series with these keys. `series` are those expected.
-    pub(super) fn query(&self, keys: &[&Key], series: &[&Labels]) -> String {
-        let mut matchers = self.scope(series);
+    pub(super) fn query(&self, keys: &[&UnitKey], series: &[&Labels]) -> String {
+        let mut matchers = self.agent_matchers(series);
         let mut may_be_empty = true;
-        for (index, name) in self.names.iter().enumerate() {
+        for (index, name) in self.key_labels.iter().enumerate() {
             let values = BTreeSet::from_iter(keys.iter().map(|key| key[index].as_str()));
             may_be_empty &= values.contains("");
             matchers.push(matcher(name, values));
@@ -154,29 +160,30 @@ impl Plan {
 
     /// A query for the series with this name. `series` are those expected.
     pub(super) fn query_name(&self, name: &str, series: &[&Labels]) -> String {
-        let mut matchers = self.scope(series);
+        let mut matchers = self.agent_matchers(series);
         matchers.push(matcher("__name__", [name]));
         format!("{{{}}}", matchers.join(","))
     }
 
-    /// Finds the old key of each unit that the receiver does not know by its own: where one unit
-    /// and one of the receiver's targets are left that agree in a part of the key.
-    fn pair(&mut self, mut listed: BTreeSet<Key>) {
+    /// Finds the old key of each unit whose own key the receiver does not know. A unit is paired
+    /// with one of the receiver's targets if they are the only two left that agree in part of the
+    /// key.
+    fn pair(&mut self, mut listed: BTreeSet<UnitKey>) {
         let mut open: Vec<&mut Unit> = self.units.iter_mut().collect();
         open.retain(|unit| !listed.remove(&unit.key));
-        let parts: [fn(&Key) -> Key; 3] = [
+        let parts: [fn(&UnitKey) -> UnitKey; 3] = [
             |key| {
-                with(
+                replace_part(
                     key,
                     1,
                     key[1].rsplit_once(':').map_or(&key[1], |(host, _)| host),
                 )
             },
-            |key| with(key, 0, ""),
-            |key| with(key, 1, ""),
+            |key| replace_part(key, 0, ""),
+            |key| replace_part(key, 1, ""),
         ];
         for part in parts {
-            let mut groups: BTreeMap<Key, (Vec<&mut Unit>, Vec<Key>)> = BTreeMap::new();
+            let mut groups: BTreeMap<UnitKey, (Vec<&mut Unit>, Vec<UnitKey>)> = BTreeMap::new();
             for unit in open.drain(..) {
                 groups.entry(part(&unit.key)).or_default().0.push(unit);
             }
@@ -214,14 +221,14 @@ impl Plan {
     }
 }
 
-fn with(key: &Key, index: usize, value: &str) -> Key {
+fn replace_part(key: &UnitKey, index: usize, value: &str) -> UnitKey {
     let mut key = key.clone();
     value.clone_into(&mut key[index]);
     key
 }
 
-/// The label with the most values among the targets that most often share `job` and `instance`, if
-/// these are many.
+/// Chooses a third label for the key if many targets share `job` and `instance`: the label with the
+/// most distinct values in the largest such group.
 fn third_label(ups: &[Labels]) -> Option<String> {
     let mut groups: BTreeMap<_, Vec<&Labels>> = BTreeMap::new();
     for up in ups {
@@ -245,22 +252,22 @@ fn third_label(ups: &[Labels]) -> Option<String> {
 mod tests {
     use super::*;
 
-    fn key(text: &str) -> Key {
+    fn key(text: &str) -> UnitKey {
         text.split(' ').map(str::to_owned).collect()
     }
 
-    fn plan(keys: impl Iterator<Item = Key>) -> Plan {
-        let unit = |key: Key| Unit {
+    fn plan(keys: impl Iterator<Item = UnitKey>) -> Plan {
+        let unit = |key: UnitKey| Unit {
             old_key: key.clone(),
             key,
             targets: Vec::new(),
         };
         Plan {
-            names: key("job instance"),
+            key_labels: key("job instance"),
             units: keys.map(unit).collect(),
             unpaired: BTreeSet::new(),
             is_sampled: false,
-            added: Vec::new(),
+            added_labels: Vec::new(),
             selector: None,
             sends_up: true,
         }

@@ -1,6 +1,6 @@
 //! Draws a bar of the targets that have been scraped, if standard error is a terminal.
 
-use crate::text::span;
+use crate::text::format_duration;
 use std::io::{IsTerminal, Write};
 use std::time::{Duration, Instant};
 
@@ -52,7 +52,7 @@ fn line(done: usize, total: usize, elapsed: Duration) -> String {
     let bar = "#".repeat(BAR_COLUMNS * done / total.max(1));
     let line = format!("[{bar:BAR_COLUMNS$}] {done} of {total} targets");
     match (elapsed.as_millis() as usize * (total - done)).checked_div(done) {
-        Some(left_ms) => format!("{line}, {} left", span(left_ms as u64)),
+        Some(left_ms) => format!("{line}, {} left", format_duration(left_ms as u64)),
         None => line,
     }
 }

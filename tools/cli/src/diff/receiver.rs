@@ -3,7 +3,7 @@
 use clap::Args;
 use http::Method;
 use ringscrape_client::{Client, Request};
-use ringscrape_config::Endpoint;
+use ringscrape_config::EndpointConfig;
 use ringscrape_model::http_client::{Auth, HttpClientConfig, Secret, Source, is_secret_header};
 use ringscrape_model::labels::Labels;
 use serde::Deserialize;
@@ -17,9 +17,10 @@ use url::Url;
 
 const RESPONSE_BYTES_MAX: usize = 512 << 20;
 /// The pauses before a query is repeated, if the receiver is busy.
-const PAUSES: [Duration; 2] = [Duration::from_secs(1), Duration::from_secs(5)];
-/// How the path for writing ends, and what stands in its place before `/api/v1/query`.
-const PATHS: [(&str, &str); 4] = [
+const RETRY_PAUSES: [Duration; 2] = [Duration::from_secs(1), Duration::from_secs(5)];
+/// The suffixes of well-known write paths, each with the text that replaces it before
+/// `/api/v1/query`.
+const QUERY_PATHS: [(&str, &str); 4] = [
     // Prometheus and VictoriaMetrics
     ("/api/v1/write", ""),
     // Mimir and Cortex
@@ -69,10 +70,14 @@ impl QueryArguments {
         let file =
             |key, path: &Option<PathBuf>| path.clone().map(|path| Source::File { key, path });
         let password = file("--query.password-file", &self.password_file);
-        let basic = (self.username.clone().zip(password)).map(|(name, password)| Auth::Basic {
-            username: Source::Inline(Secret::new(name)),
-            password,
-        });
+        let basic = self
+            .username
+            .clone()
+            .zip(password)
+            .map(|(name, password)| Auth::Basic {
+                username: Source::Inline(Secret::new(name)),
+                password,
+            });
         let token = file("--query.token-file", &self.token_file);
         basic.or(token.map(|credentials| Auth::Authorization {
             kind: "Bearer".to_owned(),
@@ -82,7 +87,7 @@ impl QueryArguments {
 }
 
 /// A client of the query API.
-pub(super) struct Receiver {
+pub(super) struct QueryClient {
     url: Url,
     headers: Vec<(String, String)>,
     client: Client,
@@ -91,9 +96,9 @@ pub(super) struct Receiver {
 }
 
 #[derive(Deserialize)]
-struct Answer {
+struct QueryResponse {
     data: Vector,
-    /// Set by a VictoriaMetrics cluster that lacks a node.
+    /// Set by a VictoriaMetrics cluster if one of its nodes is unavailable.
     #[serde(default, rename = "isPartial")]
     is_partial: bool,
 }
@@ -106,13 +111,13 @@ struct Vector {
 #[derive(Deserialize)]
 struct Sample {
     metric: BTreeMap<String, String>,
-    /// A native histogram has none.
+    /// The timestamp and value; `None` for a native histogram.
     value: Option<(IgnoredAny, String)>,
 }
 
-impl Receiver {
+impl QueryClient {
     pub(super) fn new(
-        endpoint: &Endpoint,
+        endpoint: &EndpointConfig,
         arguments: &QueryArguments,
         timeout: Duration,
     ) -> Result<Self, String> {
@@ -120,7 +125,7 @@ impl Receiver {
         let write = parse(&endpoint.url, "`url`")?;
         let mut url = match &arguments.url {
             Some(url) => parse(url, "--query.url")?,
-            None if endpoint.routing().spread.is_some() => {
+            None if endpoint.routing.spread.is_some() => {
                 return Err(
                     "give --query.url, for an API that has the series of all `urls`".into(),
                 );
@@ -137,7 +142,8 @@ impl Receiver {
         let mut headers = endpoint.headers.clone();
         let is_downgrade = write.scheme() == "https" && url.scheme() != "https";
         if url.host() != write.host() || is_downgrade {
-            (config.auth, config.tls.server_name) = (None, None);
+            config.auth = None;
+            config.tls.server_name = None;
             config.headers.clear();
             headers.retain(|(name, _)| !is_secret_header(name));
         }
@@ -165,11 +171,11 @@ impl Receiver {
     /// Runs an instant query. Returns the labels of each series, and whether its value is 0.
     pub(super) fn query(&self, query: &str) -> Result<Vec<(Labels, bool)>, String> {
         let failed = |cause: &str| format!("cannot query {}: {cause}", self.address());
-        let mut pauses = PAUSES.iter();
+        let mut pauses = RETRY_PAUSES.iter();
         let body = loop {
             let sent = async { tokio::time::timeout(self.timeout, self.post(query)).await };
             let sent = self.runtime.block_on(sent);
-            match sent.map_err(|_| failed("no answer within --timeout"))? {
+            match sent.map_err(|_| failed("no response within --timeout"))? {
                 Ok(body) => break body,
                 Err((is_busy, cause)) => match pauses.next().filter(|_| is_busy) {
                     Some(pause) => std::thread::sleep(*pause),
@@ -177,14 +183,14 @@ impl Receiver {
                 },
             }
         };
-        let answer: Answer = serde_json::from_slice(&body)
+        let response: QueryResponse = serde_json::from_slice(&body)
             .map_err(|_| failed("the response is no query result; check --query.url"))?;
-        if answer.is_partial {
+        if response.is_partial {
             return Err(failed(
                 "the result is partial, as a storage node is missing",
             ));
         }
-        let series = answer.data.result.into_iter().map(|sample| {
+        let series = response.data.result.into_iter().map(|sample| {
             let is_zero = sample.value.is_some_and(|(_, value)| value == "0");
             (Labels::from_pairs(sample.metric), is_zero)
         });
@@ -211,7 +217,9 @@ impl Receiver {
             _ => "",
         };
         body.truncate(4_096);
-        let text = (self.client).redacted(&response, &String::from_utf8_lossy(&body));
+        let text = self
+            .client
+            .redacted(&response, &String::from_utf8_lossy(&body));
         let text: String = text.trim().chars().take(200).collect();
         let is_busy = matches!(status, 429 | 502..=504);
         Err((is_busy, format!("status {status}: {text}{advice}")))
@@ -228,14 +236,16 @@ impl Receiver {
         request.add("content-type", "application/x-www-form-urlencoded", false)?;
         let mut form = url::form_urlencoded::Serializer::new(String::new());
         let body = form.append_pair("query", query).finish();
-        (request.method, request.body) = (Method::POST, body.into());
+        request.method = Method::POST;
+        request.body = body.into();
         Ok(request)
     }
 }
 
-/// Where the well-known receivers that take writes at `write` answer queries.
+/// Derives the URL of the query API from the write URL of a well-known receiver.
 fn query_api(write: &Url) -> Option<Url> {
-    let (mut url, path) = (write.clone(), write.path().trim_end_matches('/'));
+    let mut url = write.clone();
+    let path = write.path().trim_end_matches('/');
     url.set_query(None);
     if let Some((before, after)) = path.split_once("/insert/")
         && let Some((tenant, _)) = after.split_once("/prometheus")
@@ -246,7 +256,7 @@ fn query_api(write: &Url) -> Option<Url> {
         }
         return Some(url);
     }
-    let mut known = PATHS.iter();
+    let mut known = QUERY_PATHS.iter();
     url.set_path(&known.find_map(|(end, base)| Some(path.strip_suffix(end)?.to_owned() + base))?);
     Some(url)
 }

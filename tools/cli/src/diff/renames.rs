@@ -4,14 +4,15 @@ use ringscrape_model::labels::Labels;
 use std::borrow::Cow;
 use std::collections::{BTreeMap, BTreeSet};
 
-/// Only this many labels, and metrics with equal labels, are tried. That bounds the work.
+/// The maximum numbers of labels, and of metrics with equal labels, that are tried when pairing
+/// series. They bound the work.
 const LABELS_MAX: usize = 50;
 const METRICS_MAX: usize = 1_000;
 const NAME: &str = "__name__";
 
 /// How the series of one unit change.
 #[derive(Default)]
-pub(super) struct Changes<'a> {
+pub(super) struct SeriesChanges<'a> {
     pub(super) same: u64,
     /// Each series before and after.
     pub(super) renamed: Vec<(&'a Labels, &'a Labels)>,
@@ -19,31 +20,36 @@ pub(super) struct Changes<'a> {
     pub(super) gone: Vec<&'a Labels>,
 }
 
-/// What must be equal in two series for one to be the other, renamed.
+/// The parts that must be equal in two series for one to count as a rename of the other.
 type Signature<'a> = Vec<(&'a str, Cow<'a, str>)>;
 
-pub(super) fn between<'a>(old: &'a BTreeSet<Labels>, new: &'a BTreeSet<Labels>) -> Changes<'a> {
-    let mut changes = Changes {
+pub(super) fn compare_series<'a>(
+    old: &'a BTreeSet<Labels>,
+    new: &'a BTreeSet<Labels>,
+) -> SeriesChanges<'a> {
+    let mut changes = SeriesChanges {
         new: new.difference(old).collect(),
         gone: old.difference(new).collect(),
-        ..Changes::default()
+        ..SeriesChanges::default()
     };
     changes.same = (new.len() - changes.new.len()) as u64;
     if changes.new.is_empty() || changes.gone.is_empty() {
         return changes;
     }
-    // A label that all series share is the target's. If it differs, it does so in every pair.
-    let (shared_old, shared_new) = (shared(old), shared(new));
+    // A label that all series share belongs to the target. If it has changed, it differs in every
+    // pair.
+    let shared_old = shared_labels(old);
+    let shared_new = shared_labels(new);
     let differing = shared_old.symmetric_difference(&shared_new);
     let masked = BTreeSet::from_iter(differing.map(|(name, _)| *name));
     let without = |series: &'a Labels, left_out: &str| -> Signature<'a> {
         let kept = series.iter();
         kept.filter(|(name, _)| *name != left_out && !masked.contains(name))
-            .map(|(name, value)| (name, spelled(name, value)))
+            .map(|(name, value)| (name, normalised_value(name, value)))
             .collect()
     };
     changes.pair(|series| without(series, ""), false);
-    // The same values under other label names.
+    // Pair series that have the same values under different label names.
     let values = |series| {
         let mut values = without(series, "");
         for (name, _) in values.iter_mut().filter(|(name, _)| *name != NAME) {
@@ -63,9 +69,9 @@ pub(super) fn between<'a>(old: &'a BTreeSet<Labels>, new: &'a BTreeSet<Labels>) 
     changes
 }
 
-impl<'a> Changes<'a> {
-    /// Pairs a gone and a new series if no other has their signature or, with `by_name`, if the
-    /// names of their metrics are alike.
+impl<'a> SeriesChanges<'a> {
+    /// Pairs a gone series with a new one if no other series has their signature or, with
+    /// `by_name`, if their metric names are alike.
     fn pair(&mut self, signature: impl Fn(&'a Labels) -> Signature<'a>, by_name: bool) {
         if self.gone.is_empty() || self.new.is_empty() {
             return;
@@ -81,9 +87,9 @@ impl<'a> Changes<'a> {
                 gone.retain(|&before| {
                     let alike = new.iter().enumerate();
                     let alike = alike.filter(|(_, after)| are_alike(before, after));
-                    let distance = |one: &Labels| one.get(NAME).len();
+                    let distance = |labels: &Labels| labels.get(NAME).len();
                     let nearest =
-                        alike.min_by_key(|(_, one)| distance(one).abs_diff(distance(before)));
+                        alike.min_by_key(|(_, labels)| distance(labels).abs_diff(distance(before)));
                     let Some((index, _)) = nearest else {
                         return true;
                     };
@@ -101,16 +107,16 @@ impl<'a> Changes<'a> {
 }
 
 /// The labels, apart from the metric's name, that all series have.
-fn shared(series: &BTreeSet<Labels>) -> BTreeSet<(&str, &str)> {
+fn shared_labels(series: &BTreeSet<Labels>) -> BTreeSet<(&str, &str)> {
     let labels = series.first().into_iter().flat_map(Labels::iter);
     let is_shared = |&(name, value): &(&str, &str)| {
-        name != NAME && series.iter().all(|one| one.get(name) == value)
+        name != NAME && series.iter().all(|labels| labels.get(name) == value)
     };
     labels.filter(is_shared).collect()
 }
 
-/// One spelling for equal bounds of buckets, and for equal quantiles.
-fn spelled<'a>(name: &str, value: &'a str) -> Cow<'a, str> {
+/// Normalises bucket bounds and quantiles, so that equal numbers have the same spelling.
+fn normalised_value<'a>(name: &str, value: &'a str) -> Cow<'a, str> {
     match value.parse::<f64>() {
         Ok(number) if matches!(name, "le" | "quantile") => number.to_string().into(),
         _ => value.into(),
@@ -119,12 +125,16 @@ fn spelled<'a>(name: &str, value: &'a str) -> Cow<'a, str> {
 
 /// Whether one metric's name is the other's with a prefix, a suffix or other punctuation.
 fn are_alike(before: &Labels, after: &Labels) -> bool {
-    let (before, after) = (before.get(NAME), after.get(NAME));
+    let before = before.get(NAME);
+    let after = after.get(NAME);
     let plain = |name: &str| name.replace(|c: char| !c.is_ascii_alphanumeric(), "_");
     let is_part = |short: &str, long: &str| {
         let is_edge = |c: char| !c.is_ascii_alphanumeric();
-        (long.strip_prefix(short)).is_some_and(|rest| rest.starts_with(is_edge))
-            || (long.strip_suffix(short)).is_some_and(|rest| rest.ends_with(is_edge))
+        long.strip_prefix(short)
+            .is_some_and(|rest| rest.starts_with(is_edge))
+            || long
+                .strip_suffix(short)
+                .is_some_and(|rest| rest.ends_with(is_edge))
     };
     is_part(before, after)
         || is_part(after, before)
@@ -132,7 +142,7 @@ fn are_alike(before: &Labels, after: &Labels) -> bool {
 }
 
 /// Describes a rename in words that are the same for all series with the same cause.
-pub(super) fn pattern(before: &Labels, after: &Labels) -> String {
+pub(super) fn rename_pattern(before: &Labels, after: &Labels) -> String {
     let added = after.iter().filter(|(name, _)| before.get(name).is_empty());
     let mut added: Vec<(&str, &str)> = added.collect();
     let mut parts = Vec::new();
@@ -151,7 +161,7 @@ pub(super) fn pattern(before: &Labels, after: &Labels) -> String {
 }
 
 fn change_of_value(name: &str, old: &str, new: &str) -> String {
-    if spelled(name, old) == spelled(name, new) {
+    if normalised_value(name, old) == normalised_value(name, new) {
         return "is the same number, spelled differently".to_owned();
     }
     for (verb, short, long) in [("gains", old, new), ("loses", new, old)] {
@@ -202,9 +212,13 @@ mod tests {
             ("m n", "x_m x_n", "__name__ gains the prefix \"x_\""),
             ("a.b c.d", "a_b c_d", "__name__ has another value"),
         ] {
-            let (old, new) = (set(old), set(new));
-            let changes = between(&old, &new);
-            let patterns = changes.renamed.iter().map(|(old, new)| pattern(old, new));
+            let old = set(old);
+            let new = set(new);
+            let changes = compare_series(&old, &new);
+            let patterns = changes
+                .renamed
+                .iter()
+                .map(|(old, new)| rename_pattern(old, new));
             assert_eq!(Vec::from_iter(patterns), [wanted; 2]);
             assert_eq!((changes.new.len(), changes.gone.len()), (0, 0));
         }
@@ -212,8 +226,9 @@ mod tests {
 
     #[test]
     fn unrelated_series_are_new_or_gone() {
-        let (old, new) = (set("up left m,a=1 m,a=2"), set("up come update m,a=3"));
-        let changes = between(&old, &new);
+        let old = set("up left m,a=1 m,a=2");
+        let new = set("up come update m,a=3");
+        let changes = compare_series(&old, &new);
         let counts = [changes.renamed.len(), changes.new.len(), changes.gone.len()];
         assert_eq!((changes.same, counts), (1, [0, 3, 3]));
     }

@@ -40,11 +40,11 @@ pub(super) fn json(findings: &Findings) -> Value {
         "isSame": findings.is_same(),
         "receiver": findings.receiver,
         "series": {
-            "same": findings.same,
+            "same": findings.unchanged_series,
             "renamed": findings.renamed.total(),
             "new": findings.new.total(),
             "gone": findings.gone.total(),
-            "ofRules": findings.series_of_rules,
+            "ofRules": findings.rule_output_series,
         },
         "targets": {
             "found": findings.targets_found,
@@ -93,7 +93,7 @@ pub(super) fn text(out: &mut Text, findings: &Findings, limit: usize) {
     for note in &findings.notes {
         writeln!(out, "Note: {note}");
     }
-    if let count @ 1.. = findings.series_of_rules {
+    if let count @ 1.. = findings.rule_output_series {
         writeln!(
             out,
             "Note: {count} series of the receiver's own rules are left out"
@@ -112,7 +112,7 @@ pub(super) fn text(out: &mut Text, findings: &Findings, limit: usize) {
     writeln!(
         out,
         "Series:   {} the same, {} renamed, {} new, {} gone",
-        findings.same,
+        findings.unchanged_series,
         findings.renamed.total(),
         findings.new.total(),
         findings.gone.total(),

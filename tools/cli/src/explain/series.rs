@@ -13,10 +13,13 @@ pub(super) fn is_selector(text: &str) -> bool {
     text.contains('{')
 }
 
-/// Whether `text` may be the name of a metric, and is no host with a port.
-pub(super) fn is_name(text: &str) -> bool {
-    let is_allowed = |one: char| one.is_ascii_alphanumeric() || "_:".contains(one);
-    let has_port = (text.rsplit_once(':')).is_some_and(|(_, end)| end.parse::<u16>().is_ok());
+/// Whether `text` may be a metric name, and is not a host with a port.
+pub(super) fn may_be_metric_name(text: &str) -> bool {
+    let is_allowed =
+        |character: char| character.is_ascii_alphanumeric() || "_:".contains(character);
+    let has_port = text
+        .rsplit_once(':')
+        .is_some_and(|(_, end)| end.parse::<u16>().is_ok());
     text.starts_with(|first: char| !first.is_ascii_digit())
         && text.chars().all(is_allowed)
         && !has_port
@@ -39,7 +42,9 @@ pub(super) fn run(client: &Client, arguments: &ExplainArguments) -> Result<ExitC
     for note in [&data["summary"]].into_iter().chain(list(&data["notes"])) {
         say!("ringscrape: {}", text(note));
     }
-    let is_found = targets.iter().any(|one| !list(&one["series"]).is_empty());
+    let is_found = targets
+        .iter()
+        .any(|target| !list(&target["series"]).is_empty());
     Ok(ExitCode::from(u8::from(!is_found)))
 }
 
@@ -74,10 +79,10 @@ fn explain(out: &mut Text, target: &Value) {
     }
 }
 
-/// Labels as a selector that finds them.
+/// Formats labels as a selector that matches them.
 fn line(labels: &Value) -> String {
     let name = text(&labels["__name__"]);
-    let name = if is_name(name) { name } else { "" };
+    let name = if may_be_metric_name(name) { name } else { "" };
     let all = labels.as_object().into_iter().flatten();
     let others = all.filter(|(label, _)| *label != "__name__" || name.is_empty());
     let others = others.map(|(label, value)| format!("{label}={value}"));

@@ -1,9 +1,9 @@
-//! `ringscrape wal cut`: removes part of a log that no process is using.
+//! `ringscrape wal cut`: removes part of a WAL that no process is using.
 
 use super::directory::Directory;
 use super::progress::Progress;
 use super::report::{DamageView, SumView};
-use super::{EXIT_DAMAGE, Failure, OutputFormat, moment, print};
+use super::{EXIT_DAMAGE, Failure, OutputFormat, print, timestamps};
 use crate::text::{Text, count, or_dash, size};
 use clap::Args;
 use ringscrape_wal::error::DamageKind;
@@ -41,7 +41,7 @@ struct Part {
     ///
     /// TIME is an age (2h), a date (2026-01-31T12:00:00Z) or Unix seconds. Segments with only older
     /// samples are deleted. In the next segment, the endpoints skip the older samples.
-    #[arg(long, value_name = "TIME", value_parser = moment::parse)]
+    #[arg(long, value_name = "TIME", value_parser = timestamps::parse)]
     before: Option<i64>,
     /// Truncate incomplete final writes and move unreadable files to `quarantine`.
     ///
@@ -87,7 +87,7 @@ struct LostView {
 }
 
 pub(super) fn run(arguments: &CutArguments, format: OutputFormat) -> Result<u8, Failure> {
-    // Take the lock first, so that the log cannot change between planning the removal and
+    // Take the lock first, so that the WAL cannot change between planning the removal and
     // performing it.
     let _lock = match arguments.yes {
         true => Some(lock(&arguments.dir)?),
@@ -120,7 +120,7 @@ pub(super) fn run(arguments: &CutArguments, format: OutputFormat) -> Result<u8, 
     Ok(if arguments.yes { 0 } else { EXIT_DAMAGE })
 }
 
-/// Locks the storage directory, so that no ringscrape process can start using the log while data is
+/// Locks the storage directory, so that no ringscrape process can start using the WAL while data is
 /// removed.
 fn lock(dir: &Path) -> Result<ringscrape_engine::Storage, Failure> {
     if !dir.join("wal").is_dir() {
@@ -144,7 +144,11 @@ fn plan(directory: &Directory, part: &Part) -> Result<Vec<(PathBuf, CutPlan)>, F
         }
     }
     if let (true, Some((shard, _))) = (plans.is_empty(), &part.segment) {
-        let have: Vec<&str> = directory.shards.iter().map(|one| one.0.as_str()).collect();
+        let have: Vec<&str> = directory
+            .shards
+            .iter()
+            .map(|shard| shard.0.as_str())
+            .collect();
         let have = have.join(", ");
         return Err(Failure::Other(format!(
             "no shard {shard:?} in this WAL; it has {have}"
@@ -225,11 +229,17 @@ fn render(out: &mut Text, view: &CutView) {
         writeln!(out, "nothing to remove");
     }
     for place in &view.damage_removed {
-        let (file, kind, from, to) = (&place.file, place.kind, place.from, place.to);
+        let file = &place.file;
+        let kind = place.kind;
+        let from = place.from;
+        let to = place.to;
         writeln!(out, "{verb} {kind} of {file}, bytes {from} to {to}");
     }
     for place in &view.damage_left {
-        let (file, kind, from, to) = (&place.file, place.kind, place.from, place.to);
+        let file = &place.file;
+        let kind = place.kind;
+        let from = place.from;
+        let to = place.to;
         let between = "it lies between intact records and is skipped";
         writeln!(
             out,

@@ -1,4 +1,4 @@
-//! Finds the shards' logs under a storage path, and the process that is using them.
+//! Finds the shards' WALs under a storage path, and the process that is using them.
 
 use super::progress::Progress;
 use ringscrape_wal::error::ReadError;
@@ -8,21 +8,21 @@ use std::io;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
-/// The logs of one storage path.
+/// The WALs of one storage path.
 #[derive(Debug)]
 pub(super) struct Directory {
     pub(super) path: PathBuf,
     /// One folder per shard, with its name.
     pub(super) shards: Vec<(String, PathBuf)>,
-    /// The ID of the process that has the log open, if such a process can be found.
+    /// The ID of the process that has the WAL open, if such a process can be found.
     pub(super) in_use_by: Option<u32>,
 }
 
 impl Directory {
-    /// Finds the logs. Takes no lock, and writes nothing: the directory may be in use.
+    /// Finds the WALs. Takes no lock, and writes nothing: the directory may be in use.
     ///
     /// # Errors
-    /// The path contains no log or cannot be read.
+    /// The path contains no WAL or cannot be read.
     pub(super) fn open(path: &Path) -> Result<Self, ReadError> {
         let path = &own_folder(path);
         let shards = log_dirs(&FsStorage, path)?;
@@ -54,18 +54,18 @@ impl Directory {
         Ok(Progress::new(bytes))
     }
 
-    /// A note for the output if a process has the log open.
+    /// A note for the output if a process has the WAL open.
     pub(super) fn notice(&self) -> Option<String> {
         self.in_use_by.map(|id| {
             format!(
-                "process {id} has this WAL open: it is not disturbed, and the figures come from \
+                "process {id} has this WAL open: it is not disturbed, and the numbers come from \
                  its files, which lag by about a second"
             )
         })
     }
 }
 
-/// The subfolder that `run` has used if `path` is that of Prometheus, and else `path`.
+/// The subfolder that `run` uses if `path` holds Prometheus' own WAL, and otherwise `path` itself.
 pub(super) fn own_folder(path: &Path) -> PathBuf {
     let own = ringscrape_engine::internal::own_folder(path, false);
     if own.is_dir() { own } else { path.to_owned() }
@@ -92,7 +92,7 @@ pub(super) fn lock_holder(path: &Path) -> Option<u32> {
 }
 
 /// Returns the PID of a process that has a file below `path` open, if one is visible. This also
-/// finds programs that use their log without locking it.
+/// finds programs that use their WAL without locking it.
 pub(super) fn process_using(path: &Path) -> Option<u32> {
     let path = path.canonicalize().ok()?;
     let own = std::process::id();

@@ -1,7 +1,7 @@
-//! `ringscrape wal dump`: prints the samples of a log that match the filters, one per line.
+//! `ringscrape wal dump`: prints the samples of a WAL that match the filters, one per line.
 
 use super::directory::Directory;
-use super::{EXIT_UNREADABLE, Failure, OutputFormat, moment};
+use super::{EXIT_UNREADABLE, Failure, OutputFormat, timestamps};
 use clap::Args;
 use ringscrape_wal::definition::Run;
 use ringscrape_wal::reader::LogReader;
@@ -23,10 +23,10 @@ pub(super) struct DumpArguments {
     /// Show only samples at or after this time.
     ///
     /// TIME is an age (2h), a date (2026-01-31T12:00:00Z) or Unix seconds.
-    #[arg(long, value_name = "TIME", value_parser = moment::parse)]
+    #[arg(long, value_name = "TIME", value_parser = timestamps::parse)]
     since: Option<i64>,
     /// Show only samples before this time, in the same format as --since.
-    #[arg(long, value_name = "TIME", value_parser = moment::parse)]
+    #[arg(long, value_name = "TIME", value_parser = timestamps::parse)]
     until: Option<i64>,
     /// Show only samples of this job.
     #[arg(long)]
@@ -160,7 +160,7 @@ fn samples(scrape: &Scrape) -> impl Iterator<Item = Sample<'_>> {
         });
         let histogram_bytes = sides.and_then(|sides| {
             let all = &sides.histograms;
-            let found = all.binary_search_by_key(&at, |one| one.index).ok()?;
+            let found = all.binary_search_by_key(&at, |bytes| bytes.index).ok()?;
             Some(all[found].bytes.len())
         });
         Some(Sample {
@@ -220,7 +220,7 @@ fn text(sample: &Sample<'_>) -> String {
             set.push_str(&format!("{comma}{name}={value:?}"));
         }
     }
-    let time = moment::format(sample.timestamp_ms);
+    let time = timestamps::format(sample.timestamp_ms);
     format!("{line}{{{set}}} {} {time}", value(sample))
 }
 

@@ -1,15 +1,15 @@
-//! `ringscrape wal import`: sends the samples in the log of a Prometheus agent or of Alloy by
+//! `ringscrape wal import`: sends the samples in the WAL of a Prometheus agent or of Alloy by
 //! remote write.
 
 use super::directory::{lock_holder, process_using};
 use super::progress::Progress;
-use super::{EXIT_DAMAGE, Failure, OutputFormat, moment, print};
+use super::{EXIT_DAMAGE, Failure, OutputFormat, print, timestamps};
 use crate::cluster::client::Client;
 use crate::config_flags::ConfigFlags;
 use crate::http::AccessArguments;
 use crate::text::{Text, or_dash};
 use clap::Args;
-use ringscrape_config::{Config, Endpoint, parse_duration_ms};
+use ringscrape_config::{Config, Endpoint, EndpointConfig, parse_duration_ms};
 use ringscrape_engine::import::{Supply, send};
 use ringscrape_remote_write::{DropCause, Notice, QueueStats};
 use ringscrape_wal::error::ReadError;
@@ -46,7 +46,7 @@ pub(super) struct ImportArguments {
     /// TIME is an age (2h), a date (2026-01-31T12:00:00Z), Unix seconds, or 0 for everything. An
     /// agent's WAL does not record what was delivered, so use the time at which the receiver
     /// stopped accepting samples, or an earlier one. Sending some samples twice is harmless.
-    #[arg(long, value_name = "TIME", value_parser = moment::parse, required_unless_present = "ask")]
+    #[arg(long, value_name = "TIME", value_parser = timestamps::parse, required_unless_present = "ask")]
     since: Option<i64>,
     /// Query the receiver at this URL to find where to resume each target.
     ///
@@ -135,9 +135,9 @@ struct DamagedRange {
     kind: &'static str,
 }
 
-/// The state of sending the log of a Prometheus agent or of Alloy to one remote write endpoint.
+/// The state of sending the WAL of a Prometheus agent or of Alloy to one remote write endpoint.
 struct Import {
-    log: AgentLog,
+    wal: AgentLog,
     progress: Progress,
     bytes_shown: u64,
     is_retrying: bool,
@@ -145,7 +145,7 @@ struct Import {
 
 impl Import {
     fn step(&mut self, about: &str) {
-        let read = self.log.bytes_read();
+        let read = self.wal.bytes_read();
         self.progress.add(read - self.bytes_shown, about);
         self.bytes_shown = read;
     }
@@ -153,7 +153,7 @@ impl Import {
 
 impl Supply for Import {
     fn next_scrape(&mut self) -> Result<Option<Arc<Scrape>>, ReadError> {
-        self.log.next_scrape()
+        self.wal.next_scrape()
     }
 
     fn watch(&mut self, stats: &QueueStats, notices: &[Notice]) {
@@ -206,10 +206,10 @@ pub(super) fn run(arguments: &ImportArguments, format: OutputFormat) -> Result<u
     };
     for endpoint in &endpoints {
         let since = since(arguments, endpoint)?;
-        let log = AgentLog::open(Arc::new(FsStorage), &arguments.dir, since)?;
+        let wal = AgentLog::open(Arc::new(FsStorage), &arguments.dir, since)?;
         let mut import = Import {
-            progress: Progress::new(log.bytes_total()),
-            log,
+            progress: Progress::new(wal.bytes_total()),
+            wal,
             bytes_shown: 0,
             is_retrying: false,
         };
@@ -224,13 +224,16 @@ pub(super) fn run(arguments: &ImportArguments, format: OutputFormat) -> Result<u
                 Failure::Other(format!("endpoint {}: {error}", endpoint.identity))
             })?,
         };
-        add_to_view(&mut view, endpoint, &import.log, &stats);
+        add_to_view(&mut view, endpoint, &import.wal, &stats);
     }
     let is_whole = view.damage.is_empty()
         && view.segments_missing.is_empty()
         && view.samples_without_series == 0
         && view.records_malformed + view.records_unknown + view.series_malformed == 0
-        && view.endpoints.iter().all(|one| one.dropped.is_empty());
+        && view
+            .endpoints
+            .iter()
+            .all(|endpoint| endpoint.dropped.is_empty());
     print(format, &view, render);
     Ok(if is_whole { 0 } else { EXIT_DAMAGE })
 }
@@ -247,7 +250,10 @@ fn endpoints(arguments: &ImportArguments) -> Result<Vec<Arc<Endpoint>>, Failure>
         }
     };
     let mut chosen = config.remote_write;
-    let known: Vec<String> = chosen.iter().map(|one| one.identity.clone()).collect();
+    let known: Vec<String> = chosen
+        .iter()
+        .map(|endpoint| endpoint.identity.clone())
+        .collect();
     for name in &arguments.endpoints {
         if !known.contains(name) {
             let known = known.join(", ");
@@ -256,13 +262,16 @@ fn endpoints(arguments: &ImportArguments) -> Result<Vec<Arc<Endpoint>>, Failure>
         }
     }
     if !arguments.endpoints.is_empty() {
-        chosen.retain(|one| arguments.endpoints.contains(&one.identity));
+        chosen.retain(|endpoint| arguments.endpoints.contains(&endpoint.identity));
     }
-    if let Some(one) = chosen.iter().find(|one| one.routing().tenants.is_some()) {
+    if let Some(endpoint) = chosen
+        .iter()
+        .find(|endpoint| EndpointConfig::from(&***endpoint).routing.tenants.is_some())
+    {
         return Err(Failure::Other(format!(
             "endpoint {:?} has `tenant`, but an imported WAL does not tell a target's labels from \
              exposed ones: import with a fixed header instead",
-            one.identity
+            endpoint.identity
         )));
     }
     if chosen.is_empty() {
@@ -271,7 +280,7 @@ fn endpoints(arguments: &ImportArguments) -> Result<Vec<Arc<Endpoint>>, Failure>
         ));
     }
     for endpoint in &mut chosen {
-        // A Prometheus agent's log holds no metric metadata, so there is none to send.
+        // A Prometheus agent's WAL holds no metric metadata, so there is none to send.
         Arc::make_mut(endpoint).send_metadata = false;
     }
     Ok(chosen)
@@ -304,7 +313,7 @@ fn since(arguments: &ImportArguments, endpoint: &Endpoint) -> Result<Since, Fail
 }
 
 /// Builds the PromQL query for the time of the newest `up` sample of each target of the agent whose
-/// log is imported.
+/// WAL is imported.
 fn query(endpoint: &Endpoint) -> String {
     let labels: Vec<String> = endpoint
         .external_labels
@@ -318,29 +327,34 @@ fn query(endpoint: &Endpoint) -> String {
 /// Converts an instant vector of Unix seconds to milliseconds by job and instance.
 fn newest_ms(data: &Value) -> Option<HashMap<(String, String), i64>> {
     let mut newest = HashMap::new();
-    for one in data.get("result")?.as_array()? {
-        let label = |name: &str| one["metric"][name].as_str().unwrap_or_default().to_owned();
-        let seconds: f64 = one["value"].get(1)?.as_str()?.parse().ok()?;
+    for value in data.get("result")?.as_array()? {
+        let label = |name: &str| {
+            value["metric"][name]
+                .as_str()
+                .unwrap_or_default()
+                .to_owned()
+        };
+        let seconds: f64 = value["value"].get(1)?.as_str()?.parse().ok()?;
         newest.insert((label("job"), label("instance")), (seconds * 1e3) as i64);
     }
     Some(newest)
 }
 
-fn add_to_view(view: &mut ImportView, endpoint: &Endpoint, log: &AgentLog, stats: &QueueStats) {
-    let counts = log.counts();
-    view.targets = log.target_count();
+fn add_to_view(view: &mut ImportView, endpoint: &Endpoint, wal: &AgentLog, stats: &QueueStats) {
+    let counts = wal.counts();
+    view.targets = wal.target_count();
     view.series = counts.series;
     view.samples_without_series = counts.without_series;
     view.exemplars_without_sample = counts.without_sample;
     view.series_malformed = counts.series_malformed;
     view.records_malformed = counts.records_malformed;
     view.records_unknown = counts.records_unknown;
-    view.segments_missing = log
+    view.segments_missing = wal
         .missing()
         .iter()
         .map(|(from, to)| format!("{from:08} to {to:08}"))
         .collect();
-    view.damage = log
+    view.damage = wal
         .damage()
         .iter()
         .map(|(path, place)| DamagedRange {
@@ -372,27 +386,31 @@ fn add_to_view(view: &mut ImportView, endpoint: &Endpoint, log: &AgentLog, stats
 fn render(out: &mut Text, view: &ImportView) {
     writeln!(out, "WAL of an agent in {}", view.directory);
     writeln!(out, "{} targets, {} series", view.targets, view.series);
-    let rows = view.endpoints.iter().map(|one| {
-        let dropped: Vec<String> = one
+    let rows = view.endpoints.iter().map(|endpoint| {
+        let dropped: Vec<String> = endpoint
             .dropped
             .iter()
             .map(|dropped| format!("{} {}", dropped.samples, dropped.cause))
             .collect();
         vec![
-            one.endpoint.clone(),
-            one.samples.to_string(),
-            one.histograms.to_string(),
-            one.exemplars.to_string(),
-            one.samples_before.to_string(),
-            one.acknowledged.to_string(),
-            one.refused_as_known.to_string(),
+            endpoint.endpoint.clone(),
+            endpoint.samples.to_string(),
+            endpoint.histograms.to_string(),
+            endpoint.exemplars.to_string(),
+            endpoint.samples_before.to_string(),
+            endpoint.acknowledged.to_string(),
+            endpoint.refused_as_known.to_string(),
             or_dash(Some(&dropped.join(", "))),
         ]
     });
     let head =
         "ENDPOINT, >SAMPLES, >HISTOGRAMS, >EXEMPLARS, >BEFORE, >ACKNOWLEDGED, >KNOWN, DROPPED";
     out.table(head, rows);
-    let known: u64 = view.endpoints.iter().map(|one| one.refused_as_known).sum();
+    let known: u64 = view
+        .endpoints
+        .iter()
+        .map(|endpoint| endpoint.refused_as_known)
+        .sum();
     if known > 0 {
         writeln!(
             out,
@@ -430,7 +448,10 @@ fn render(out: &mut Text, view: &ImportView) {
         writeln!(out, "missing: segments {missing}");
     }
     for place in &view.damage {
-        let (file, kind, from, to) = (&place.file, place.kind, place.from, place.to);
+        let file = &place.file;
+        let kind = place.kind;
+        let from = place.from;
+        let to = place.to;
         writeln!(
             out,
             "damaged: {file}, bytes {from} to {to}: {kind}; the rest was read"
@@ -446,7 +467,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_answer_says_where_each_target_stands() {
+    fn a_response_says_where_each_target_stands() {
         let data = serde_json::json!({"resultType": "vector", "result": [
             {"metric": {"job": "a", "instance": "h:1"}, "value": [9, "1700000000.5"]},
             {"metric": {}, "value": [9, "1"]},

@@ -1,15 +1,15 @@
-//! `ringscrape wal`: the subcommands that inspect, trim, send and import logs.
+//! `ringscrape wal`: the subcommands that inspect, trim, send and import WALs.
 
+mod catch_up;
 mod cut;
 mod directory;
 mod dump;
 mod import;
-mod moment;
-mod pace;
 mod progress;
 mod report;
 mod send;
 mod stats;
+mod timestamps;
 mod verify;
 
 use crate::text::Text;
@@ -21,7 +21,7 @@ use std::process::ExitCode;
 
 /// The exit code when damage was found, or when `wal cut` did not carry out the removal.
 const EXIT_DAMAGE: u8 = 1;
-/// The exit code when the log cannot be read. clap uses 2 for an invalid command line.
+/// The exit code when the WAL cannot be read. clap uses 2 for an invalid command line.
 const EXIT_UNREADABLE: u8 = 3;
 
 const EXIT_CODES: &str = "\

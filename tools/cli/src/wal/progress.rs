@@ -1,13 +1,13 @@
-//! Draws a progress line while a log is read, if standard error is a terminal.
+//! Draws a progress line while a WAL is read, if standard error is a terminal.
 
-use crate::text::{size, span};
+use crate::text::{format_duration, size};
 use std::io::{IsTerminal, Write};
 use std::time::{Duration, Instant};
 
 /// How often the line is drawn.
 const DRAW_INTERVAL: Duration = Duration::from_millis(200);
 
-/// Shows how much of a log has been read.
+/// Shows how much of a WAL has been read.
 #[derive(Debug)]
 pub(super) struct Progress {
     bytes_total: u64,
@@ -59,7 +59,7 @@ fn line(done: u64, total: u64, elapsed: Duration) -> String {
         size(total),
         u128::from(done) * 100 / u128::from(total),
         size(per_s as u64),
-        span(left_ms as u64),
+        format_duration(left_ms as u64),
     )
 }
 
@@ -74,7 +74,7 @@ mod tests {
             line(1 << 20, 4 << 20, two_s),
             "read 1.0 MiB of 4.0 MiB (25 %), 512.0 KiB/s, 6.0s left"
         );
-        // The log grew while it was being read.
+        // The WAL grew while it was being read.
         assert!(line(5, 4, two_s).contains("100 %"));
         assert!(line(0, 0, Duration::ZERO).contains("0 %"));
     }

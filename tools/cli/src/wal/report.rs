@@ -1,6 +1,6 @@
 //! The output types for damaged ranges and record totals that the `wal` commands share.
 
-use super::moment;
+use super::timestamps;
 use crate::text::{Text, count, size};
 use ringscrape_wal::error::{Damage, DamageKind};
 use ringscrape_wal::tools::survey::Sum;
@@ -117,7 +117,7 @@ pub(super) struct SumView {
 
 impl From<&Sum> for SumView {
     fn from(sum: &Sum) -> Self {
-        let time = |ms| (sum.records > 0).then(|| moment::format(ms));
+        let time = |ms| (sum.records > 0).then(|| timestamps::format(ms));
         Self {
             records: sum.records,
             samples: sum.samples,

@@ -44,7 +44,7 @@ struct SendView {
 struct EndpointView {
     acknowledged: u64,
     refused: u64,
-    /// Refused, but perhaps sent just before the node was killed.
+    /// Samples that were refused, but that may have been delivered just before the node was killed.
     doubtful: u64,
     has_unsent: bool,
 }
@@ -57,9 +57,9 @@ pub(super) fn run(arguments: &SendArguments, format: OutputFormat) -> Result<u8,
     }
     let timeout = Duration::from_millis(arguments.timeout);
     let dir = super::directory::own_folder(&arguments.dir);
-    let figures = ringscrape_engine::internal::send_log(&dir, &config.remote_write, timeout);
+    let stats = ringscrape_engine::internal::send_wal(&dir, &config.endpoints(), timeout);
     let mut view = SendView::default();
-    for part in figures.map_err(|error| other(&error))? {
+    for part in stats.map_err(|error| other(&error))? {
         let endpoint = view.endpoints.entry(part.identity).or_default();
         endpoint.acknowledged += part.stats.samples_sent;
         endpoint.refused += part.stats.samples_failed();
@@ -80,7 +80,7 @@ pub(super) fn run(arguments: &SendArguments, format: OutputFormat) -> Result<u8,
         .filter(|path| path.extension().is_none());
     view.adopted = complete.map(|path| path.display().to_string()).collect();
     print(format, &view, render);
-    let is_complete = |one: &EndpointView| one.refused + one.doubtful == 0 && !one.has_unsent;
+    let is_complete = |view: &EndpointView| view.refused + view.doubtful == 0 && !view.has_unsent;
     match view.endpoints.values().all(is_complete)
         && view.not_configured.is_empty()
         && view.adopted.is_empty()
@@ -91,17 +91,17 @@ pub(super) fn run(arguments: &SendArguments, format: OutputFormat) -> Result<u8,
 }
 
 fn render(out: &mut Text, view: &SendView) {
-    let rows = view.endpoints.iter().map(|(name, one)| {
-        let rest = if one.has_unsent {
+    let rows = view.endpoints.iter().map(|(name, view)| {
+        let rest = if view.has_unsent {
             "unsent: run this again"
         } else {
             "none"
         };
         vec![
             name.clone(),
-            one.acknowledged.to_string(),
-            one.refused.to_string(),
-            one.doubtful.to_string(),
+            view.acknowledged.to_string(),
+            view.refused.to_string(),
+            view.doubtful.to_string(),
             rest.to_owned(),
         ]
     });
@@ -109,7 +109,7 @@ fn render(out: &mut Text, view: &SendView) {
     if view
         .endpoints
         .values()
-        .any(|one| one.refused + one.doubtful > 0)
+        .any(|endpoint| endpoint.refused + endpoint.doubtful > 0)
     {
         writeln!(
             out,

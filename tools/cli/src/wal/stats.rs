@@ -1,10 +1,10 @@
-//! `ringscrape wal stats`: prints a log's totals by time, target and endpoint.
+//! `ringscrape wal stats`: prints a WAL's totals by time, target and endpoint.
 
+use super::catch_up::Backlog;
 use super::directory::Directory;
-use super::pace::Backlog;
 use super::report::{self, DamageView, SumView};
-use super::{Failure, OutputFormat, moment, print};
-use crate::text::{Text, count, or_dash, size, span};
+use super::{Failure, OutputFormat, print, timestamps};
+use crate::text::{Text, count, format_duration, or_dash, size};
 use ringscrape_wal::cursor::orphans::{BACKLOG_AGE_MS, remedy};
 use ringscrape_wal::error::DamageKind;
 use ringscrape_wal::format::QUARANTINE_DIR;
@@ -24,7 +24,7 @@ const SLOTS_MAX: usize = 24;
 /// The width of the longest histogram bar, in characters.
 const BAR_WIDTH: u64 = 40;
 /// An endpoint with less lag than this counts as up to date.
-const BEHIND_SECONDS_FINE: f64 = 10.0;
+const UP_TO_DATE_LAG_SECONDS: f64 = 10.0;
 
 #[derive(Debug, Serialize)]
 struct StatsView {
@@ -79,7 +79,7 @@ struct EndpointView {
     endpoint: String,
     /// The records that the endpoint has not acknowledged.
     unsent: SumView,
-    /// The time from the oldest unsent sample to the newest sample in the log.
+    /// The time from the oldest unsent sample to the newest sample in the WAL.
     behind_seconds: f64,
     /// The estimated time to catch up at the current rate. `None` if no process is sending or the
     /// backlog is not shrinking.
@@ -95,7 +95,7 @@ struct EndpointView {
 #[derive(Debug, Serialize)]
 struct CursorView {
     shard: String,
-    /// The log position (segment and offset) before which the endpoint has acknowledged everything.
+    /// The WAL position (segment and offset) before which the endpoint has acknowledged everything.
     low_water: String,
     highest_sent: String,
     /// When the endpoint was removed from the configuration.
@@ -177,15 +177,15 @@ fn read(directory: &Directory, targets_max: usize) -> Result<StatsView, Failure>
         .iter()
         .map(|(endpoint, sum)| endpoint_view(endpoint, sum, newest_ms))
         .collect();
-    let is_behind = |one: &EndpointView| one.behind_seconds >= BEHIND_SECONDS_FINE;
+    let is_behind = |view: &EndpointView| view.behind_seconds >= UP_TO_DATE_LAG_SECONDS;
     if let Some(backlog) = backlog {
         let seconds = match endpoints.iter().any(is_behind) {
             true => backlog.seconds_left(directory)?,
             false => BTreeMap::new(),
         };
-        for one in &mut endpoints {
-            one.seconds_left = match is_behind(one) {
-                true => seconds.get(&*one.endpoint).copied(),
+        for endpoint in &mut endpoints {
+            endpoint.seconds_left = match is_behind(endpoint) {
+                true => seconds.get(&*endpoint.endpoint).copied(),
                 false => Some(0.0),
             };
         }
@@ -202,7 +202,7 @@ fn read(directory: &Directory, targets_max: usize) -> Result<StatsView, Failure>
             slots: slots
                 .into_iter()
                 .map(|(begin, samples)| SlotView {
-                    begin: moment::format(begin),
+                    begin: timestamps::format(begin),
                     samples,
                 })
                 .collect(),
@@ -231,7 +231,10 @@ fn endpoint_view(endpoint: &str, sum: &EndpointSum, newest_ms: i64) -> EndpointV
         0 => 0,
         _ => newest_ms.saturating_sub(sum.unsent.oldest_ms),
     };
-    let mut removals = sum.cursors.values().filter_map(|one| one.removed_at_ms);
+    let mut removals = sum
+        .cursors
+        .values()
+        .filter_map(|cursor| cursor.removed_at_ms);
     let is_orphan = removals.any(|at| at.saturating_sub(sum.unsent.oldest_ms) >= BACKLOG_AGE_MS);
     EndpointView {
         endpoint: endpoint.to_owned(),
@@ -247,7 +250,7 @@ fn endpoint_view(endpoint: &str, sum: &EndpointSum, newest_ms: i64) -> EndpointV
                 shard: shard.clone(),
                 low_water: text(cursor.low_water),
                 highest_sent: text(cursor.highest_sent),
-                removed_at: cursor.removed_at_ms.map(moment::format),
+                removed_at: cursor.removed_at_ms.map(timestamps::format),
             })
             .collect(),
     }
@@ -306,7 +309,7 @@ fn by_time(out: &mut Text, by_time: &ByTimeView) {
         return;
     }
     writeln!(out);
-    let length = span(by_time.slot_seconds.unsigned_abs() * 1_000);
+    let length = format_duration(by_time.slot_seconds.unsigned_abs() * 1_000);
     let most = by_time.slots.iter().map(|slot| slot.samples).max();
     let most = most.unwrap_or(1).max(1);
     let rows = by_time.slots.iter().map(|slot| {
@@ -366,10 +369,10 @@ fn endpoints(out: &mut Text, view: &StatsView) {
             size(endpoint.unsent.bytes),
             endpoint.unsent.samples.to_string(),
             endpoint.unacknowledged_samples.to_string(),
-            span((endpoint.behind_seconds * 1e3) as u64),
+            format_duration((endpoint.behind_seconds * 1e3) as u64),
             match endpoint.seconds_left {
                 Some(0.0) => "now".to_owned(),
-                Some(seconds) => span((seconds * 1e3) as u64),
+                Some(seconds) => format_duration((seconds * 1e3) as u64),
                 None if view.in_use_by.is_some() && removed.is_none() => "never".to_owned(),
                 None => "-".to_owned(),
             },
@@ -379,9 +382,9 @@ fn endpoints(out: &mut Text, view: &StatsView) {
     });
     let head = "ENDPOINT, >UNSENT, >SAMPLES, >ON THE WAY, >BEHIND, >DONE IN, OLDEST UNSENT, STATE";
     out.table(head, rows);
-    for one in &view.endpoints {
-        if let Some(remedy) = &one.remedy {
-            let samples = count(one.unsent.samples, "unsent sample");
+    for endpoint in &view.endpoints {
+        if let Some(remedy) = &endpoint.remedy {
+            let samples = count(endpoint.unsent.samples, "unsent sample");
             writeln!(
                 out,
                 "a removed endpoint leaves {samples} for a day: {remedy}"

@@ -1,4 +1,4 @@
-//! `ringscrape wal verify`: reads every byte of a log, and prints where it is damaged.
+//! `ringscrape wal verify`: reads every byte of a WAL, and prints where it is damaged.
 
 use super::directory::Directory;
 use super::report::{self, DamageView};
@@ -81,7 +81,8 @@ fn add_to_view(view: &mut VerifyView, dir: &Path, report: &SegmentReport, is_act
     view.disk_bytes += report.bytes;
     view.records += report.frames[Kind::Record as usize].frames;
     view.samples += report.samples;
-    // The index also counts the records that damage has taken, so then it cannot match.
+    // The index also counts the records that were lost to damage, so it cannot match in a damaged
+    // segment.
     if report.index == IndexState::Wrong && !is_active && report.damage.is_empty() {
         view.wrong_indexes.push(report::file(dir, report.segment));
     }

@@ -62,7 +62,8 @@ pub(super) fn svg(record: &Record) -> String {
         );
         let most = agents.iter().map(|agent| figure(agent)).fold(0.0, f64::max);
         for (index, agent) in agents.iter().enumerate() {
-            let (y, value) = (top + TITLE + STEP * index as f64, figure(agent));
+            let y = top + TITLE + STEP * index as f64;
+            let value = figure(agent);
             let share = if most > 0.0 { value / most } else { 0.0 };
             let length = (share * (WIDTH - LEFT - RIGHT)).max(1.0);
             let class = if index == 0 { "own" } else { "other" };

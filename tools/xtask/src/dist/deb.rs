@@ -23,10 +23,8 @@ pub(super) fn pack(
     out: &Tree,
     compression: &str,
 ) -> Result<PathBuf, String> {
-    let (source, architecture) = (
-        root.join("tools/deploy/debian"),
-        program.architecture.debian(),
-    );
+    let source = root.join("tools/deploy/debian");
+    let architecture = program.architecture.debian();
     for script in ["postinst", "prerm", "postrm"] {
         files.copy(&source.join(script), &format!("DEBIAN/{script}"), 0o755)?;
     }
@@ -99,7 +97,8 @@ mod tests {
             let package = package.as_ref().expect("it is packed");
             run::output(Command::new("dpkg-deb").args(words).arg(package)).expect("it can be read")
         };
-        let (info, contents) = (look(&["--info"]), look(&["--contents"]));
+        let info = look(&["--info"]);
+        let contents = look(&["--contents"]);
         let _ = fs::remove_dir_all(&folder);
         assert!(info.contains("Package: ringscrape\n"), "{info}");
         assert!(

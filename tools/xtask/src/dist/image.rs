@@ -57,7 +57,8 @@ pub(crate) struct Image {
 
 impl Image {
     pub(super) fn check_size(&self) -> Result<(), String> {
-        let (archive, megabytes) = (self.archive.display(), self.bytes as f64 / 1e6);
+        let archive = self.archive.display();
+        let megabytes = self.bytes as f64 / 1e6;
         run::say(&format!(
             "{archive}: {LOCAL_IMAGE}:{VERSION}, {megabytes:.1} MB unpacked"
         ));
@@ -74,13 +75,12 @@ impl Image {
 /// get Debian's, in `root-ARCHITECTURE`.
 pub(crate) fn pack(root: &Path, programs: &[Program], folder: &Path) -> Result<Image, String> {
     Tree::new(folder.to_owned())?;
-    let (layout, tag) = (
-        Layout(Tree::new(folder.join("layout"))?),
-        format!("{LOCAL_IMAGE}:{VERSION}"),
-    );
+    let layout = Layout(Tree::new(folder.join("layout"))?);
+    let tag = format!("{LOCAL_IMAGE}:{VERSION}");
     let version = run::output(Command::new(&programs[0].path).arg("--version"))?;
     let revision = version.split(['(', ')']).nth(1).unwrap_or_default();
-    let (mut manifests, mut bytes) = (Vec::new(), 0);
+    let mut manifests = Vec::new();
+    let mut bytes = 0;
     for program in programs {
         let architecture = program.architecture.debian();
         let files = match programs {
@@ -140,7 +140,8 @@ fn host_libraries(program: &Program, folder: &Path) -> Result<Tree, String> {
 }
 
 fn debian_libraries(root: &Path, program: &Program, folder: &Path) -> Result<Tree, String> {
-    let (architecture, debian) = (program.architecture.debian(), folder.join("debian"));
+    let architecture = program.architecture.debian();
+    let debian = folder.join("debian");
     let files = Tree::new(folder.join(format!("root-{architecture}")))?;
     let mut fetch = run::script(root, "fetch-debian");
     run::output(

@@ -96,10 +96,12 @@ fn linked_crates(root: &Path) -> Result<BTreeMap<String, Value>, String> {
     let metadata = run::metadata(root, &["--locked", "--all-features"])?;
     let packages = metadata["packages"].as_array().into_iter().flatten();
     let named = packages.filter_map(|package| {
-        let (name, version) = (package["name"].as_str()?, package["version"].as_str()?);
+        let name = package["name"].as_str()?;
+        let version = package["version"].as_str()?;
         // `linked` holds the lines of `cargo tree`. Those of this repository's own crates also
         // contain a path, so they never equal `name`, and those crates are left out.
-        let (is_openssl, name) = (name == OPENSSL, format!("{name} v{version}"));
+        let is_openssl = name == OPENSSL;
+        let name = format!("{name} v{version}");
         (is_openssl || linked.contains(&*name)).then(|| (name, package.clone()))
     });
     Ok(named.collect())
@@ -108,7 +110,8 @@ fn linked_crates(root: &Path) -> Result<BTreeMap<String, Value>, String> {
 fn licence_files(folder: &Path, depth: usize) -> Vec<PathBuf> {
     let mut files = Vec::new();
     for entry in std::fs::read_dir(folder).into_iter().flatten().flatten() {
-        let (path, name) = (entry.path(), entry.file_name().to_ascii_lowercase());
+        let path = entry.path();
+        let name = entry.file_name().to_ascii_lowercase();
         let name = name.to_string_lossy();
         if path.is_dir() {
             if depth > 0 {

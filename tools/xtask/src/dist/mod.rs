@@ -26,10 +26,8 @@ pub(crate) fn release(root: &Path, repository: &str) -> Result<(), String> {
             .map_err(|error| format!("install {tool}, which a release needs: {error}"))?;
     }
     let target = run::target_dir(root);
-    let (out, work) = (
-        Tree::new(target.join("dist"))?,
-        Tree::new(target.join("packing"))?,
-    );
+    let out = Tree::new(target.join("dist"))?;
+    let work = Tree::new(target.join("packing"))?;
     chart(root, repository, &work, &out)?;
     let programs = [
         Program::for_release(root, Architecture::Amd64)?,
@@ -115,7 +113,8 @@ fn archive(name: &str, files: &Tree, out: &Tree) -> Result<(), String> {
 }
 
 fn rpm(root: &Path, program: &Program, files: &Tree, out: &Tree) -> Result<(), String> {
-    let (mut command, machine) = (Command::new("rpmbuild"), program.architecture.machine());
+    let mut command = Command::new("rpmbuild");
+    let machine = program.architecture.machine();
     command.args(["-bb", "--target", &format!("{machine}-linux")]);
     for definition in [
         format!("release_version {}", package_version()),
@@ -145,7 +144,8 @@ fn chart(root: &Path, repository: &str, work: &Tree, out: &Tree) -> Result<(), S
         ]);
         run::output(conda.arg("--prefix").arg(&tools))?;
     }
-    let (source, copy) = (root.join("tools/deploy/helm"), work.prepare("chart")?);
+    let source = root.join("tools/deploy/helm");
+    let copy = work.prepare("chart")?;
     run::output(Command::new("cp").arg("-RL").arg(&source).arg(&copy))?;
     let about = fs::read_to_string(source.join("Chart.yaml")).map_err(|error| error.to_string())?;
     work.write(

@@ -26,7 +26,7 @@ impl Tree {
     /// The sorted names at its top.
     pub(super) fn names(&self) -> Result<Vec<OsString>, String> {
         let entries = fs::read_dir(&self.0).map_err(|error| error.to_string())?;
-        let mut names = Vec::from_iter(entries.flatten().map(|one| one.file_name()));
+        let mut names = Vec::from_iter(entries.flatten().map(|entry| entry.file_name()));
         names.sort();
         Ok(names)
     }

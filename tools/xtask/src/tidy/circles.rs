@@ -52,7 +52,7 @@ pub(super) fn check(files: &[File]) -> Vec<String> {
         .map(|circle| {
             let names: Vec<&str> = circle
                 .iter()
-                .filter_map(|one| one.last().copied())
+                .filter_map(|path| path.last().copied())
                 .collect();
             format!(
                 "{}: {}: this is an import cycle; move the items that these modules share to a \

@@ -1,4 +1,4 @@
-//! Tests the live log when writes or syncs fail and records must be rewritten.
+//! Tests the live WAL when writes or syncs fail and records must be rewritten.
 
 use super::*;
 
@@ -11,14 +11,14 @@ fn a_failing_disk_costs_durability_and_nothing_else() {
     append(&mut bench, 0..10);
     bench.flush();
     append(&mut bench, 10..15);
-    assert!(!bench.log.take_writes(0).is_empty());
-    bench.log.write_failed(WriteFailure::NoSpace);
-    assert!(bench.log.suspended());
-    assert_eq!(bench.log.stats().records_not_durable, 5);
+    assert!(!bench.wal.take_writes(0).is_empty());
+    bench.wal.write_failed(WriteFailure::NoSpace);
+    assert!(bench.wal.suspended());
+    assert_eq!(bench.wal.stats().records_not_durable, 5);
     append(&mut bench, 15..20);
-    assert_eq!(bench.log.stats().records_not_durable, 10);
-    assert!(bench.log.take_writes(0).is_empty());
-    bench.log.resume(0);
+    assert_eq!(bench.wal.stats().records_not_durable, 10);
+    assert!(bench.wal.take_writes(0).is_empty());
+    bench.wal.resume(0);
     append(&mut bench, 20..25);
     bench.flush();
     let positions: Vec<_> = bench.appended.iter().map(|(p, _)| *p).collect();
@@ -29,21 +29,21 @@ fn a_failing_disk_costs_durability_and_nothing_else() {
     // The records that were only in memory have reached the disk, in order.
     let disk = bench.read_from(&mut reader, Position::default());
     assert_eq!(times(&disk), all);
-    assert_eq!(bench.log.stats().records_rewritten, 10);
+    assert_eq!(bench.wal.stats().records_rewritten, 10);
     let recovered = bench.recover().segments;
     let read = read_from(&mut bench.reader(), &recovered, Position::default());
     assert_eq!(times(&read), all);
 
     // When the records in memory exceed their size limit, written ones are evicted first and can be
     // read from disk. Records that are only in memory are lost, and counted.
-    bench.log.write_failed(WriteFailure::NoSpace);
+    bench.wal.write_failed(WriteFailure::NoSpace);
     for number in 25..200 {
         bench.append(&numbered(number));
         bench.flush();
     }
-    let lost = bench.log.stats().samples_dropped_not_durable / SAMPLES;
+    let lost = bench.wal.stats().samples_dropped_not_durable / SAMPLES;
     assert!(lost > 50);
-    bench.log.resume(0);
+    bench.wal.resume(0);
     bench.flush();
     let all = follow(&bench, &mut reader, Position::default()).0;
     let kept = 25 + i64::try_from(lost).unwrap()..200;
@@ -59,21 +59,21 @@ fn readers_and_cursors_follow_records_that_are_written_again() {
     bench.flush();
     append(&mut bench, 5..12);
     bench.write_without_sync();
-    bench.log.write_failed(WriteFailure::Sync);
+    bench.wal.write_failed(WriteFailure::Sync);
     append(&mut bench, 12..20);
     let mut stands = Vec::new();
     let mut from = Position::default();
-    while let TailRead::Entry(entry) = bench.log.tail_after(from) {
+    while let TailRead::Entry(entry) = bench.wal.tail_after(from) {
         from = entry.end;
         stands.push(from);
     }
-    let start = bench.log.begin();
+    let start = bench.wal.begin();
     for (number, at) in stands.iter().enumerate() {
         let name = format!("{number:02}");
-        bench.log.cursors_mut().add(&name, start);
-        bench.log.cursors_mut().advance(&name, *at, *at);
+        bench.wal.cursors_mut().add(&name, start);
+        bench.wal.cursors_mut().advance(&name, *at, *at);
     }
-    bench.log.resume(0);
+    bench.wal.resume(0);
     bench.append(&numbered(20));
     bench.flush();
     let recovered = bench.recover();
@@ -93,8 +93,8 @@ fn after_a_failed_sync_what_was_not_synced_counts_as_not_durable() {
     let mut bench = Bench::new(LogOptions::default());
     append(&mut bench, 0..10);
     bench.write_without_sync();
-    bench.log.write_failed(WriteFailure::Sync);
-    assert_eq!(bench.log.stats().records_not_durable, 10);
+    bench.wal.write_failed(WriteFailure::Sync);
+    assert_eq!(bench.wal.stats().records_not_durable, 10);
 }
 
 #[test]
@@ -104,13 +104,13 @@ fn a_disk_that_does_not_keep_up_is_given_up() {
         ..LogOptions::default()
     });
     let mut number = 0;
-    while !bench.log.suspended() {
+    while !bench.wal.suspended() {
         bench.append(&numbered(number));
         // Take the writes but never report them as written, like a disk that hangs.
-        bench.log.take_writes(0);
+        bench.wal.take_writes(0);
         number += 1;
         assert!(number < 200);
     }
-    assert_eq!(bench.log.stats().failures_slow, 1);
-    assert_eq!(bench.log.stats().records_not_durable, number as u64);
+    assert_eq!(bench.wal.stats().failures_slow, 1);
+    assert_eq!(bench.wal.stats().records_not_durable, number as u64);
 }

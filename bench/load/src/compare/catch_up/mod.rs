@@ -117,7 +117,7 @@ const ROWS: &[Row<Run>] = &[
 ];
 
 /// The storage folders of the scrapes before and during the outage.
-struct Logs {
+struct Wals {
     /// The address of the receiver that they are for.
     address: SocketAddr,
     before: PathBuf,
@@ -136,14 +136,15 @@ pub fn run(arguments: Arguments) -> Result<ExitCode, Error> {
     sys::catch_signals();
     let receivers = Receiver::all(&arguments.receivers)?;
     let builds = Build::all(&arguments.programs)?;
-    let (first, last) = (&builds[0], &builds[builds.len() - 1]);
+    let first = &builds[0];
+    let last = &builds[builds.len() - 1];
     let work_dir = WorkDir::new(arguments.dir.as_deref())?;
-    let logs = write_logs(&arguments, (first, last), &work_dir)?;
+    let wals = write_wals(&arguments, first, last, &work_dir)?;
     let mut runs = Vec::new();
     for receiver in &receivers {
         for build in &builds {
             output::note(&format!("{} sends to {} …", build.name(), receiver.name()));
-            runs.push(measure((build, last), receiver, &logs, &work_dir)?);
+            runs.push(measure(build, last, receiver, &wals, &work_dir)?);
         }
     }
     output::print(&output::table(&runs, |run| run.sender.clone(), ROWS))?;
@@ -162,21 +163,24 @@ pub fn run(arguments: Arguments) -> Result<ExitCode, Error> {
 }
 
 /// Lets `last` scrape before the outage, and `first` during it.
-fn write_logs(
+fn write_wals(
     arguments: &Arguments,
-    (first, last): (&Build, &Build),
+    first: &Build,
+    last: &Build,
     work_dir: &WorkDir,
-) -> Result<Logs, Error> {
+) -> Result<Wals, Error> {
     let mut pages = arguments.pages.clone();
     if pages.is_empty() {
         let dir = work_dir.of("recorded-pages");
         pages.push(record_installed(&[], false, RECORD_INTERVAL, &dir)?);
     }
     let recording = Arc::new(Recording::read(&replay::program_folders(&pages)?, false)?);
-    let (before, backlog) = (work_dir.of("before"), work_dir.of("backlog"));
+    let before = work_dir.of("before");
+    let backlog = work_dir.of("backlog");
     empty(&before)?;
     empty(&backlog)?;
-    let (file_sd, interval) = (work_dir.of("targets.json"), arguments.scrape_interval);
+    let file_sd = work_dir.of("targets.json");
+    let interval = arguments.scrape_interval;
     let mut fleet_args = FleetArgs {
         targets: arguments.targets,
         scrape_interval: interval,
@@ -186,7 +190,7 @@ fn write_logs(
         ..FleetArgs::default()
     };
     let bodies = fleet_args.replay(recording.clone(), false);
-    output::note("preparing the targets' answers …");
+    output::note("preparing the targets' responses …");
     let fleet = Fleet::serving(&fleet_args, Some(bodies))?;
     let sink = |protocol| {
         let args = SinkArgs {
@@ -197,7 +201,8 @@ fn write_logs(
         };
         Sink::verifying(&args, Some(recording.clone()))
     };
-    let (snappy, zstd) = (sink(Protocol::Snappy1)?, sink(Protocol::Zstd1)?);
+    let snappy = sink(Protocol::Snappy1)?;
+    let zstd = sink(Protocol::Zstd1)?;
     let address = process::free_address(0)?;
     let config = fleet::config(&fleet_args, None, &file_sd, Some(&sender::url(address)));
 
@@ -212,12 +217,13 @@ fn write_logs(
     };
     bytes_per_sample(&snappy).and(bytes_per_sample(&zstd))?;
     scraper.pause(interval * LIVE_SCRAPES)?;
-    let (live_snappy, live_zstd) = (bytes_per_sample(&snappy)?, bytes_per_sample(&zstd)?);
+    let live_snappy = bytes_per_sample(&snappy)?;
+    let live_zstd = bytes_per_sample(&zstd)?;
     // Dropping a sender kills it. A stop would wait for the receiver.
     drop(scraper);
     first.start(&config, &backlog)?.pause(arguments.outage)?;
     fleet.stop()?;
-    Ok(Logs {
+    Ok(Wals {
         address,
         before,
         backlog,
@@ -228,19 +234,20 @@ fn write_logs(
 
 /// Lets `build` send the backlog to a new receiver. `last` sends it the scrapes before the outage.
 fn measure(
-    (build, last): (&Build, &Build),
+    build: &Build,
+    last: &Build,
     receiver: &Receiver,
-    logs: &Logs,
+    wals: &Wals,
     work_dir: &WorkDir,
 ) -> Result<Run, Error> {
     let dir = work_dir.of("sender");
-    let mut running = receiver.start(logs.address, &work_dir.of("receiver"))?;
-    last.send(&logs.before, &dir, logs.address)?;
+    let mut running = receiver.start(wals.address, &work_dir.of("receiver"))?;
+    last.send(&wals.before, &dir, wals.address)?;
     let before = running.totals()?;
-    let sent = build.send(&logs.backlog, &dir, logs.address)?;
+    let sent = build.send(&wals.backlog, &dir, wals.address)?;
     let (compression, live_bytes_per_sample) = match sent.is_zstd {
-        true => ("zstd", logs.live_zstd),
-        false => ("snappy", logs.live_snappy),
+        true => ("zstd", wals.live_zstd),
+        false => ("snappy", wals.live_snappy),
     };
     let after = running.totals()?;
     let taken = after.samples.saturating_sub(before.samples);

@@ -85,7 +85,8 @@ impl Receiver {
     /// Starts it with no data in `dir`, and waits until it is ready.
     pub(super) fn start(&self, address: SocketAddr, dir: &Path) -> Result<Running, Error> {
         empty(dir)?;
-        let (config, data) = (dir.join("config.yml"), dir.join("data"));
+        let config = dir.join("config.yml");
+        let data = dir.join("data");
         fleet::write(&config, "global: {}\n")?;
         let arguments = match self.kind {
             Kind::Prometheus => vec![
@@ -99,8 +100,8 @@ impl Receiver {
                 format!("-httpListenAddr={address}"),
             ],
         };
-        let log = dir.join("receiver.log");
-        let mut process = Process::start(&self.name(), &self.program, &arguments, log, None)?;
+        let wal = dir.join("receiver.log");
+        let mut process = Process::start(&self.name(), &self.program, &arguments, wal, None)?;
         let end = Instant::now() + START_TIMEOUT;
         while let Err(error) = client::get(address, "/-/ready") {
             rest(&mut process)?;
@@ -117,7 +118,7 @@ impl Receiver {
 }
 
 impl Running {
-    /// Waits until the receiver is idle, so that work which it has put off counts too.
+    /// Waits until the receiver is idle, so that work which it has deferred counts too.
     pub(super) fn totals(&mut self) -> Result<Totals, Error> {
         let end = Instant::now() + IDLE_TIMEOUT;
         let mut cpu_seconds = self.process.usage().cpu_seconds();

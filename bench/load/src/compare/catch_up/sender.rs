@@ -64,7 +64,8 @@ impl Build {
 
     /// Starts it with this configuration, and with its files in `dir`.
     pub(super) fn start(&self, config: &str, dir: &Path) -> Result<Running, Error> {
-        let (file, web) = (dir.join("config.yml"), process::free_address(0)?);
+        let file = dir.join("config.yml");
+        let web = process::free_address(0)?;
         fleet::write(&file, config)?;
         let arguments = [
             "run".to_owned(),
@@ -72,8 +73,8 @@ impl Build {
             format!("--storage.path={}", dir.join("data").display()),
             format!("--web.listen-address={web}"),
         ];
-        let log = dir.join("agent.log");
-        let process = Process::start(&self.name(), &self.0, &arguments, log, None)?;
+        let wal = dir.join("agent.log");
+        let process = Process::start(&self.name(), &self.0, &arguments, wal, None)?;
         Ok(Running { process, web })
     }
 
@@ -104,7 +105,8 @@ impl Running {
     }
 
     fn wait_until_sent(&mut self) -> Result<Sent, Error> {
-        let (began, mut sent) = (Instant::now(), Sent::default());
+        let began = Instant::now();
+        let mut sent = Sent::default();
         while began.elapsed() < Duration::from_secs_f64(sent.seconds) + STALL_TIMEOUT {
             rest(&mut self.process)?;
             let Ok(page) = client::get(self.web, "/metrics") else {
@@ -115,7 +117,8 @@ impl Running {
             let samples = sum(&page, "prometheus_remote_storage_samples_total");
             let failed = sum(&page, "prometheus_remote_storage_samples_failed_total");
             if (samples, failed) != (sent.samples, sent.samples_failed) {
-                (sent.samples, sent.samples_failed) = (samples, failed);
+                sent.samples = samples;
+                sent.samples_failed = failed;
                 sent.bytes = sum(&page, "prometheus_remote_storage_bytes_total");
                 sent.seconds = began.elapsed().as_secs_f64();
                 sent.cpu_seconds = usage.cpu_seconds();
@@ -145,7 +148,8 @@ fn copy(from: &Path, to: &Path) -> std::io::Result<()> {
     std::fs::create_dir_all(to)?;
     for entry in std::fs::read_dir(from)? {
         let entry = entry?;
-        let (kind, to) = (entry.file_type()?, to.join(entry.file_name()));
+        let kind = entry.file_type()?;
+        let to = to.join(entry.file_name());
         if kind.is_dir() {
             copy(&entry.path(), &to)?;
         } else if kind.is_file() {

@@ -279,24 +279,24 @@ mod tests {
     #[test]
     fn each_shortcoming_is_named() {
         assert_eq!(fine().shortcomings(), Vec::<&str>::new());
-        causes("it ended early", |it| it.complaint = "x".into());
-        causes("samples were lost", |it| it.lost = 1);
-        causes("the receiver has findings", |it| {
-            it.findings = "1 gaps".into()
+        causes("it ended early", |run| run.complaint = "x".into());
+        causes("samples were lost", |run| run.lost = 1);
+        causes("the receiver has findings", |run| {
+            run.findings = "1 gaps".into()
         });
-        causes("memory grew", |it| it.memory_outage_bytes = 121);
-        causes("scrapes were missed", |it| it.slots_missed = 1);
-        causes("it did not catch up in time", |it| {
-            it.catch_up_seconds = None
+        causes("memory grew", |run| run.memory_outage_bytes = 121);
+        causes("scrapes were missed", |run| run.slots_missed = 1);
+        causes("it did not catch up in time", |run| {
+            run.catch_up_seconds = None
         });
-        causes("catching up was slow", |it| {
-            it.catch_up_samples_per_second = 499.0
+        causes("catching up was slow", |run| {
+            run.catch_up_samples_per_second = 499.0
         });
-        causes("the lag did not fall steadily", |it| {
-            it.lag_seconds.push(1.1)
+        causes("the lag did not fall steadily", |run| {
+            run.lag_seconds.push(1.1)
         });
-        causes("the other receiver's lag grew", |it| {
-            it.other_lag_ms = 1_001.0
+        causes("the other receiver's lag grew", |run| {
+            run.other_lag_ms = 1_001.0
         });
     }
 

@@ -104,10 +104,12 @@ impl Drill {
         self.bench.sink.set_down(false);
         let mut phase = Phase::default();
         let mut lags: Vec<(f64, u64)> = Vec::new();
-        let (end, mut live) = (Instant::now() + longest, 0);
+        let end = Instant::now() + longest;
+        let mut live = 0;
         while Instant::now() < end && live < CAUGHT_UP_POLLS {
             let poll = self.poll(&mut phase)?;
-            let (lag, other) = (poll.first.lag, poll.other.lag);
+            let lag = poll.first.lag;
+            let other = poll.other.lag;
             let is_live = poll.first.samples > 0 && lag.p99_ms <= other.p99_ms + CAUGHT_UP_MS;
             live = if is_live { live + 1 } else { 0 };
             lags.push((lag.p50_ms / 1e3, poll.first.samples));
@@ -137,7 +139,9 @@ fn settle(
     other: &Sink,
     interval: Duration,
 ) -> Result<(), Error> {
-    let (end, mut last, mut since) = (Instant::now() + SETTLE_MAX, (0, 0), Instant::now());
+    let end = Instant::now() + SETTLE_MAX;
+    let mut last = (0, 0);
+    let mut since = Instant::now();
     loop {
         let quiet = match last.0 == last.1 {
             true => 2 * interval + POLL_INTERVAL,
@@ -151,7 +155,8 @@ fn settle(
         let seen = |sink: &Sink| Ok::<_, Error>(arrived(&sink.stats()?));
         let now = (seen(first)?, seen(other)?);
         if now != last {
-            (last, since) = (now, Instant::now());
+            last = now;
+            since = Instant::now();
         }
     }
 }
@@ -211,7 +216,8 @@ pub(super) fn run(agent: &Agent, args: &DrillArgs, dir: &Path) -> Result<Drilled
         args.scrape_interval,
     )?;
     let complaint = bench.process.stop(STOP_MAX).err();
-    let (first, other) = (bench.sink.stop()?, other.stop()?);
+    let first = bench.sink.stop()?;
+    let other = other.stop()?;
     let mut findings = first.findings;
     // Identical duplicates are reported separately.
     findings.duplicates_identical = 0;

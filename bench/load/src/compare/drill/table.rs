@@ -4,58 +4,63 @@ use super::{DrillRecord, Drilled};
 use crate::output::{Row, table};
 
 const ROWS: &[Row<Drilled>] = &[
-    ("version", |it| it.version.clone()),
-    ("live samples/s", |it| {
-        format!("{:.0}", it.live_samples_per_second)
+    ("version", |run| run.version.clone()),
+    ("live samples/s", |run| {
+        format!("{:.0}", run.live_samples_per_second)
     }),
-    ("outage, s", |it| format!("{:.0}", it.outage_seconds)),
-    ("samples in the outage", |it| it.outage_samples.to_string()),
-    ("samples delivered", |it| it.delivered.to_string()),
-    ("samples lost", |it| it.lost.to_string()),
-    ("samples out of order", |it| it.out_of_order.to_string()),
-    ("duplicate samples", |it| it.again.to_string()),
-    ("memory before, MiB", |it| mib(it.memory_steady_bytes)),
-    ("… peak during outage, MiB", |it| {
-        mib(it.memory_outage_bytes)
+    ("outage, s", |run| format!("{:.0}", run.outage_seconds)),
+    ("samples in the outage", |run| {
+        run.outage_samples.to_string()
     }),
-    ("… peak after it, MiB", |it| mib(it.memory_catch_up_bytes)),
-    ("… ratio", |it| format!("{:.2}x", it.memory_ratio())),
-    ("catch-up, s", |it| {
-        let seconds = it.catch_up_seconds;
+    ("samples delivered", |run| run.delivered.to_string()),
+    ("samples lost", |run| run.lost.to_string()),
+    ("samples out of order", |run| run.out_of_order.to_string()),
+    ("duplicate samples", |run| run.again.to_string()),
+    ("memory before, MiB", |run| mib(run.memory_steady_bytes)),
+    ("… peak during outage, MiB", |run| {
+        mib(run.memory_outage_bytes)
+    }),
+    ("… peak after it, MiB", |run| {
+        mib(run.memory_catch_up_bytes)
+    }),
+    ("… ratio", |run| format!("{:.2}x", run.memory_ratio())),
+    ("catch-up, s", |run| {
+        let seconds = run.catch_up_seconds;
         seconds.map_or("not in time".into(), |seconds| format!("{seconds:.1}"))
     }),
-    ("… samples/s", |it| {
-        format!("{:.0}", it.catch_up_samples_per_second)
+    ("… samples/s", |run| {
+        format!("{:.0}", run.catch_up_samples_per_second)
     }),
-    ("… relative to the live rate", |it| {
-        format!("{:.1}x", it.catch_up_ratio())
+    ("… relative to the live rate", |run| {
+        format!("{:.1}x", run.catch_up_ratio())
     }),
-    ("… CPU-seconds per million samples", |it| {
-        format!("{:.3}", it.catch_up_cpu_seconds_per_million)
+    ("… CPU-seconds per million samples", |run| {
+        format!("{:.3}", run.catch_up_cpu_seconds_per_million)
     }),
-    ("lag per 10 s after the outage, s", |it| {
-        let lags = it.lag_seconds.iter().map(|lag| format!("{lag:.1}"));
+    ("lag per 10 s after the outage, s", |run| {
+        let lags = run.lag_seconds.iter().map(|lag| format!("{lag:.1}"));
         Vec::from_iter(lags).join(" ")
     }),
-    ("lag falls steadily", |it| {
-        let text = if it.lag_falls() { "yes" } else { "no" };
+    ("lag falls steadily", |run| {
+        let text = if run.lag_falls() { "yes" } else { "no" };
         text.to_owned()
     }),
-    ("other receiver's lag p99 before / since outage, ms", |it| {
-        format!("{:.0} / {:.0}", it.other_lag_steady_ms, it.other_lag_ms)
+    (
+        "other receiver's lag p99 before / since outage, ms",
+        |run| format!("{:.0} / {:.0}", run.other_lag_steady_ms, run.other_lag_ms),
+    ),
+    ("scrapes missed since outage", |run| {
+        run.slots_missed.to_string()
     }),
-    ("scrapes missed since outage", |it| {
-        it.slots_missed.to_string()
+    ("scrape jitter p99 since outage, ms", |run| {
+        format!("{:.2}", run.jitter_ms)
     }),
-    ("scrape jitter p99 since outage, ms", |it| {
-        format!("{:.2}", it.jitter_ms)
-    }),
-    ("findings", |it| it.findings.clone()),
-    ("shortcomings", |it| match it.shortcomings() {
+    ("findings", |run| run.findings.clone()),
+    ("shortcomings", |run| match run.shortcomings() {
         none if none.is_empty() => "none".into(),
         found => found.join(", "),
     }),
-    ("ended with", |it| it.complaint.clone()),
+    ("ended with", |run| run.complaint.clone()),
 ];
 
 fn mib(bytes: u64) -> String {

@@ -26,7 +26,9 @@ pub(super) fn check(evidence: &Evidence, verdict: &mut Verdict) {
     // A new target's age counts from when it was added, so its first sample has the usual deadline.
     let mut newest = Vec::from_iter(evidence.targets.iter().map(|life| life.added));
     let mut arrivals = evidence.traffic.arrivals.iter().peekable();
-    let (mut stale, mut checked, mut oldest) = (Vec::new(), 0, 0);
+    let mut stale = Vec::new();
+    let mut checked = 0;
+    let mut oldest = 0;
     for at in (0..=evidence.end).step_by(SECOND as usize) {
         while let Some(arrival) = arrivals.next_if(|arrival| arrival.at <= at) {
             if let Some(newest) = newest.get_mut(arrival.target) {
@@ -50,7 +52,7 @@ pub(super) fn check(evidence: &Evidence, verdict: &mut Verdict) {
         "target-seconds without a fresh sample",
         stale,
     );
-    verdict.figures.push(format!(
+    verdict.summary_stats.push(format!(
         "newest sample at most {} s old during the {checked} s checked",
         oldest / SECOND
     ));

@@ -70,7 +70,9 @@ fn is_justified(case: &Case<'_>, series: &Series, last: Ms, at: Ms) -> bool {
 pub(super) fn check(case: &Case<'_>, verdict: &mut Verdict) -> u64 {
     let evidence = case.evidence;
     let markers = &evidence.traffic.markers;
-    let (mut missing, mut wrong, mut unmarked) = (Vec::new(), Vec::new(), 0);
+    let mut missing = Vec::new();
+    let mut wrong = Vec::new();
+    let mut unmarked = 0;
     let known = evidence
         .stored
         .iter()
@@ -98,12 +100,12 @@ pub(super) fn check(case: &Case<'_>, verdict: &mut Verdict) -> u64 {
         }
     }
     let figure = format!(
-        "{} markers, {} lacking, {} false",
+        "{} markers, {} missing, {} false",
         markers.len(),
         missing.len(),
         wrong.len()
     );
-    verdict.figures.push(figure);
+    verdict.summary_stats.push(figure);
     verdict.add_runs(Rule::Markers, "series ended without a marker", missing);
     verdict.add_runs(
         Rule::Markers,

@@ -60,7 +60,7 @@ struct Breach {
 pub(super) struct Verdict {
     breaches: Vec<Breach>,
     /// Statistics for the report's summary line.
-    figures: Vec<String>,
+    summary_stats: Vec<String>,
 }
 
 /// Checks the records of a run against all rules: loss accounting, no loss, freshness and staleness
@@ -144,7 +144,8 @@ impl Verdict {
     fn add(&mut self, rule: Rule, text: String, spots: &[Spot], end: Ms) {
         let times = || spots.iter().map(|spot| spot.1);
         let targets = spots.iter().map(|spot| spot.0).collect();
-        let (from, to) = (times().min().unwrap_or(0), times().max().unwrap_or(end));
+        let from = times().min().unwrap_or(0);
+        let to = times().max().unwrap_or(end);
         self.breaches.push(Breach {
             rule,
             text,
@@ -169,7 +170,8 @@ impl Verdict {
         let mut rules = BTreeMap::new();
         for breach in &self.breaches {
             rules.insert(breach.rule, breach.rule.name());
-            let (from, to) = (breach.from as f64 / 1e3, breach.to as f64 / 1e3);
+            let from = breach.from as f64 / 1e3;
+            let to = breach.to as f64 / 1e3;
             out += &format!(
                 "  rule {}: {}; at {from:.1}..{to:.1} s",
                 breach.rule.name(),
@@ -205,6 +207,9 @@ impl Verdict {
                 Vec::from_iter(rules.into_values()).join(", ")
             ),
         };
-        out + &format!("seed {seed}: {outcome} ({})\n", self.figures.join("; "))
+        out + &format!(
+            "seed {seed}: {outcome} ({})\n",
+            self.summary_stats.join("; ")
+        )
     }
 }

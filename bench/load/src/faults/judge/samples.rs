@@ -71,7 +71,7 @@ fn missing(scrape: &Scrape, stored: &[StoredScrape], present: u64) -> (u64, u64)
         return (0, if is_reported_down { 0 } else { SAMPLES_MAX });
     };
     let names = exposed(scrape.target, number);
-    let lacking = (names.len() as u64).saturating_sub(present);
+    let missing = (names.len() as u64).saturating_sub(present);
     let own = stored.iter().find(|other| other.number == Some(number));
     if own.is_none() && is_reported_down {
         // The exporter answered, but too late for the node, which reported the failure with `up` =
@@ -79,7 +79,7 @@ fn missing(scrape: &Scrape, stored: &[StoredScrape], present: u64) -> (u64, u64)
         return (0, 0);
     }
     let found = own.or_else(|| near().max_by_key(|other| other.automatic));
-    let certain = lacking + automatic.saturating_sub(found.map_or(0, |found| found.automatic));
+    let certain = missing + automatic.saturating_sub(found.map_or(0, |found| found.automatic));
     if certain == 0 {
         return (0, 0);
     }
@@ -87,7 +87,7 @@ fn missing(scrape: &Scrape, stored: &[StoredScrape], present: u64) -> (u64, u64)
     let ended = before.iter().filter(|name| !names.contains(name)).count() as u64;
     (
         certain,
-        lacking + automatic.saturating_sub(own.map_or(0, |own| own.automatic)) + ended,
+        missing + automatic.saturating_sub(own.map_or(0, |scrape| scrape.automatic)) + ended,
     )
 }
 
@@ -146,7 +146,8 @@ fn tally(case: &Case<'_>) -> Tally {
         }
         if let Some(reported) = stranded.get_mut(&scrape.node) {
             let waiting = certain.min(*reported);
-            (*reported, certain) = (*reported - waiting, certain - waiting);
+            *reported -= waiting;
+            certain -= waiting;
         }
         if certain > 0 {
             tally.due += certain;
@@ -203,7 +204,7 @@ pub(super) fn check(case: &Case<'_>, unmarked: u64, verdict: &mut Verdict) {
     }
     verdict.add_runs(Rule::Loss, "scrapes lack samples at the receiver", lost);
     let scrapes = evidence.scrapes.len();
-    verdict.figures.insert(
+    verdict.summary_stats.insert(
         0,
         format!("{scrapes} scrapes; {all} samples missing, {counted} counted"),
     );

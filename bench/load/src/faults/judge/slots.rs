@@ -43,15 +43,18 @@ fn phases(scrapes: &[Scrape]) -> BTreeMap<(u32, u32), Ms> {
 pub(super) fn check(case: &Case<'_>, verdict: &mut Verdict) {
     let evidence = case.evidence;
     // The scrapes that were certainly missed, and the number of those that may have been.
-    let (mut missed, mut doubtful) = (Vec::new(), 0);
+    let mut missed = Vec::new();
+    let mut doubtful = 0;
     for (target, scrapes) in case.scrapes.iter().enumerate() {
-        let (phases, life) = (phases(scrapes), evidence.targets[target]);
+        let phases = phases(scrapes);
+        let life = evidence.targets[target];
         for (index, pair) in scrapes
             .windows(2)
             .enumerate()
             .filter(|(_, pair)| pair[1].at >= 0)
         {
-            let (before, after) = (&pair[0], &pair[1]);
+            let before = &pair[0];
+            let after = &pair[1];
             let count = if version(before) == version(after) {
                 let phase = phases[&version(before)];
                 let slot = |at: Ms| (at - phase + JITTER).div_euclid(INTERVAL);
@@ -88,7 +91,8 @@ pub(super) fn check(case: &Case<'_>, verdict: &mut Verdict) {
         .iter()
         .filter(is_after_last_contact)
         .count() as i64;
-    let (least, counted) = (missed.len() as u64, evidence.counted.slots);
+    let least = missed.len() as u64;
+    let counted = evidence.counted.slots;
     if !(least..=least + doubtful as u64).contains(&counted) {
         let text = format!(
             "{least} scrapes were missed (perhaps {doubtful} more) but the nodes counted {counted}"
@@ -96,6 +100,6 @@ pub(super) fn check(case: &Case<'_>, verdict: &mut Verdict) {
         verdict.add(Rule::Books, text, &missed, evidence.end);
     }
     verdict
-        .figures
+        .summary_stats
         .insert(1, format!("{least} slots missed, {counted} counted"));
 }

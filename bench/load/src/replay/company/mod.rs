@@ -3,8 +3,9 @@
 //! It has nodes with cAdvisor, kubelet and kube-proxy, a control plane, kube-state-metrics, common
 //! servers, and many services with a few replicas, a third of them with a proxy beside them.
 //!
-//! A *seat* is the place of one target. In each scrape interval, a *step*, a rollout gives the next
-//! few seats of services to new targets, and replaces as many pods on the cluster's own pages.
+//! A *position* is the place of one target. In each scrape interval, a *step*, a rollout gives the
+//! next few positions of services to new targets, and replaces as many pods on the cluster's own
+//! pages.
 
 mod pages;
 mod rules;
@@ -26,8 +27,8 @@ pub(crate) const TARGETS: u32 = 927;
 const NODES: u64 = 40;
 const SERVICES: u64 = 120;
 const SERVERS: u64 = 27;
-/// After this many answers a target's values repeat.
-pub(crate) const ANSWERS: u32 = 10;
+/// After this many responses a target's values repeat.
+pub(crate) const REPLIES: u32 = 10;
 pub(crate) const EXTERNAL_LABEL: (&str, &str) = ("cluster", "eu-1");
 
 #[derive(Clone, Copy, Debug)]
@@ -44,8 +45,8 @@ enum Page {
 
 #[derive(Clone)]
 pub(crate) struct Company {
-    /// The job and the page of each seat. Those that rollouts change are last.
-    seats: Vec<(String, Page)>,
+    /// The job and the page of each position. Those that rollouts change are last.
+    positions: Vec<(String, Page)>,
     first_service: u32,
     nodes: u64,
     /// Whether labels and series are given as they are after `RULES`.
@@ -75,9 +76,10 @@ impl Company {
     /// A company with about this many targets. A larger one has no more kinds of servers.
     pub(crate) fn new(targets: u32) -> Company {
         let scaled = |usual: u64| (usual * u64::from(targets) / u64::from(TARGETS)).max(1);
-        let (nodes, mut seats) = (scaled(NODES), Vec::new());
+        let nodes = scaled(NODES);
+        let mut positions = Vec::new();
         let mut add =
-            |job: &str, page, replicas| seats.extend(vec![(job.to_owned(), page); replicas]);
+            |job: &str, page, replicas| positions.extend(vec![(job.to_owned(), page); replicas]);
         for node in 0..nodes {
             add("cadvisor", Page::Containers(node), 1);
             add("kubelet", Page::Server(program(1, 430, [6, 2, 14, 4])), 1);
@@ -103,18 +105,18 @@ impl Company {
                 [1, 2, 3, 3, 6][number as usize % 5],
             );
         }
-        let first_service = seats.len() as u32;
+        let first_service = positions.len() as u32;
         for number in 0..scaled(SERVICES) {
             let runtime = program(4 + number / 3 % 3, 140, [3, 2, 3, 25]);
             for _ in 0..[2, 1, 12, 3, 5, 3, 6, 2, 12, 2, 2][number as usize % 11] {
-                seats.push((service_name(number), Page::Service(runtime, number)));
+                positions.push((service_name(number), Page::Service(runtime, number)));
                 if number.is_multiple_of(3) {
-                    seats.push(("sidecar".to_owned(), Page::Proxy(number)));
+                    positions.push(("sidecar".to_owned(), Page::Proxy(number)));
                 }
             }
         }
         Company {
-            seats,
+            positions,
             first_service,
             nodes,
             has_rules: false,
@@ -130,19 +132,19 @@ impl Company {
     }
 
     /// The number of targets at any one time.
-    pub(crate) fn seats(&self) -> u32 {
-        self.seats.len() as u32
+    pub(crate) fn positions(&self) -> u32 {
+        self.positions.len() as u32
     }
 
-    pub(crate) fn seat(&self, target: u32) -> u32 {
+    pub(crate) fn position(&self, target: u32) -> u32 {
         match target.checked_sub(self.first_service) {
-            Some(later) => self.first_service + later % (self.seats() - self.first_service),
+            Some(later) => self.first_service + later % (self.positions() - self.first_service),
             None => target,
         }
     }
 
     fn page(&self, target: u32) -> Page {
-        self.seats[self.seat(target) as usize].1
+        self.positions[self.position(target) as usize].1
     }
 
     /// How many targets have been replaced after this many steps.
@@ -150,16 +152,20 @@ impl Company {
         (step * self.nodes.div_ceil(NODES)) as u32
     }
 
-    /// The target that has `seat` after this many steps.
-    pub(crate) fn target(&self, seat: u32, step: u64) -> u32 {
-        let seats = self.seats() - self.first_service;
-        let turns = |place| self.replaced(step).saturating_sub(place).div_ceil(seats);
-        seat + seats * seat.checked_sub(self.first_service).map_or(0, turns)
+    /// The target that has `position` after this many steps.
+    pub(crate) fn target(&self, position: u32, step: u64) -> u32 {
+        let positions = self.positions() - self.first_service;
+        let turns = |place| {
+            self.replaced(step)
+                .saturating_sub(place)
+                .div_ceil(positions)
+        };
+        position + positions * position.checked_sub(self.first_service).map_or(0, turns)
     }
 
     /// The labels that discovery gives `target`, with `instance` first.
     pub(crate) fn labels(&self, target: u32) -> Vec<(&'static str, String)> {
-        let job = &self.seats[self.seat(target) as usize].0;
+        let job = &self.positions[self.position(target) as usize].0;
         let [instance, ..] = target_labels(target, job);
         let mut labels = vec![
             ("instance", instance),
@@ -185,7 +191,8 @@ impl Company {
     }
 
     fn list(&self, target: u32, step: u64, out: Out<'_>) {
-        let (pods, replaced) = (self.nodes * NODE_PODS, u64::from(self.replaced(step)));
+        let pods = self.nodes * NODE_PODS;
+        let replaced = u64::from(self.replaced(step));
         let pod = |number| Pod::new(number, replaced.saturating_sub(number).div_ceil(pods));
         match self.page(target) {
             Page::Containers(node) => {
@@ -196,7 +203,12 @@ impl Company {
             Page::Server(program) => program.list(&[], out),
             Page::Service(runtime, number) => {
                 runtime.list(&[], out);
-                pages::routes(&service_name(number), number, self.seat(target).into(), out);
+                pages::routes(
+                    &service_name(number),
+                    number,
+                    self.position(target).into(),
+                    out,
+                );
             }
             Page::Proxy(number) => {
                 let service = &*service_name(number);
@@ -212,20 +224,22 @@ impl Company {
         }
     }
 
-    /// What the moving values of `target` are multiplied with in an answer.
-    fn factor(&self, target: u32, answer: usize) -> f64 {
-        let seat = self.seat(target).into();
+    /// What the moving values of `target` are multiplied with in a response.
+    fn factor(&self, target: u32, response: usize) -> f64 {
+        let position = self.position(target).into();
         let part = |seeds: &[u64]| Dice::new(seeds).below(1 << 30) as f64 / f64::from(1 << 30);
-        (1.0 + 3.0 * part(&[seat])) * (1.0 + (answer as f64 + part(&[seat, answer as u64])) / 200.0)
+        (1.0 + 3.0 * part(&[position]))
+            * (1.0 + (response as f64 + part(&[position, response as u64])) / 200.0)
     }
 
-    pub(crate) fn value(&self, target: u32, answer: usize, value: Value) -> f64 {
-        value.at(self.factor(target, answer))
+    pub(crate) fn value(&self, target: u32, response: usize, value: Value) -> f64 {
+        value.at(self.factor(target, response))
     }
 
-    /// The text of an answer at the Unix time `now_ms`.
-    pub(crate) fn text(&self, target: u32, answer: usize, (step, now_ms): (u64, i64)) -> Vec<u8> {
-        let (factor, is_stamped) = (self.factor(target, answer), self.is_stamped(target));
+    /// The text of a response at the Unix time `now_ms`.
+    pub(crate) fn text(&self, target: u32, response: usize, step: u64, now_ms: i64) -> Vec<u8> {
+        let factor = self.factor(target, response);
+        let is_stamped = self.is_stamped(target);
         let mut out = Vec::new();
         self.list(target, step, &mut |line| match line {
             Line::Family(name, kind, help) => {
@@ -260,7 +274,8 @@ impl Company {
 
     /// The series of `target` in a step, each by the [`identity`] of its labels as they are sent.
     pub(crate) fn series(&self, target: u32, step: u64) -> Vec<(u64, Value)> {
-        let (added, mut series) = (self.labels(target), Vec::new());
+        let added = self.labels(target);
+        let mut series = Vec::new();
         self.list(target, step, &mut |line| {
             if let Line::Sample(name, own, value) = line {
                 let added = added.iter().map(|(name, value)| (*name, &**value));
@@ -287,8 +302,8 @@ impl Company {
     /// The number of series of all targets.
     pub(crate) fn series_count(&self) -> u64 {
         let mut count = 0;
-        for seat in 0..self.seats() {
-            self.list(seat, 0, &mut |line| {
+        for position in 0..self.positions() {
+            self.list(position, 0, &mut |line| {
                 count += u64::from(matches!(line, Line::Sample(..)))
             });
         }
@@ -305,36 +320,37 @@ mod tests {
     fn the_usual_company_has_its_size_and_a_larger_one_grows_with_it() {
         let company = Company::new(TARGETS);
         assert!(
-            company.seats().abs_diff(TARGETS) < 20,
+            company.positions().abs_diff(TARGETS) < 20,
             "{}",
-            company.seats()
+            company.positions()
         );
         assert!(company.series_count().abs_diff(875_000) < 20_000);
-        assert!((9..=10).contains(&(Company::new(10 * TARGETS).seats() / TARGETS)));
+        assert!((9..=10).contains(&(Company::new(10 * TARGETS).positions() / TARGETS)));
     }
 
     #[test]
     fn a_step_replaces_one_target_and_one_pod() {
         let company = Company::new(30);
         let targets = |step| {
-            (0..company.seats())
-                .map(|seat| company.target(seat, step))
+            (0..company.positions())
+                .map(|position| company.target(position, step))
                 .collect::<Vec<_>>()
         };
         for step in 0..100 {
-            let (before, mut now) = (targets(step), targets(step + 1));
+            let before = targets(step);
+            let mut now = targets(step + 1);
             assert!(
                 now.iter()
-                    .map(|target| company.seat(*target))
-                    .eq(0..company.seats())
+                    .map(|target| company.position(*target))
+                    .eq(0..company.positions())
             );
             now.retain(|target| !before.contains(target));
-            assert_eq!(now, [company.seats() + company.replaced(step)]);
+            assert_eq!(now, [company.positions() + company.replaced(step)]);
         }
-        for seat in 0..company.seats() {
-            let [before, now] = [1, 2].map(|step| company.series(seat, step));
-            let all: HashSet<u64> = before.iter().chain(&now).map(|one| one.0).collect();
-            let new = usize::from(company.lists_pods(seat)) * now.len() / NODE_PODS as usize;
+        for position in 0..company.positions() {
+            let [before, now] = [1, 2].map(|step| company.series(position, step));
+            let all: HashSet<u64> = before.iter().chain(&now).map(|series| series.0).collect();
+            let new = usize::from(company.lists_pods(position)) * now.len() / NODE_PODS as usize;
             assert_eq!((now.len(), all.len()), (before.len(), before.len() + new));
         }
     }

@@ -37,7 +37,9 @@ impl Program {
     /// Lists the page. A proxy has `common` labels on all series, and no help texts.
     pub(super) fn list(self, common: Labels<'_>, out: Out<'_>) {
         let dice = &mut Dice::new(&[self.seed]);
-        let (program, mut part, mut series) = (dice.word(), String::new(), 0);
+        let program = dice.word();
+        let mut part = String::new();
+        let mut series = 0;
         let mut names = std::collections::HashSet::new();
         while series < self.series {
             if part.is_empty() || dice.chance(12) {
@@ -69,7 +71,8 @@ impl Program {
             let mut values = Vec::from_iter(keys.iter().map(|_| dice.word().to_owned()));
             for set in 0..sets {
                 if let [first, .., last] = &mut values[..] {
-                    (*first, *last) = (format!("{}_{set}", dice.word()), dice.word().into());
+                    *first = format!("{}_{set}", dice.word());
+                    *last = dice.word().into();
                 } else if let [only] = &mut values[..] {
                     *only = format!("{}_{set}", dice.word());
                 }
@@ -78,7 +81,7 @@ impl Program {
                 if is_histogram {
                     let end = dice.pick(&[10, 30, 100, 1_000, 100_000]);
                     let count = dice.below(end) * u64::from(!dice.chance(self.idle_percent));
-                    histogram((&name, &labels), (count, 1 + dice.below(3)), dice, out);
+                    histogram(&name, &labels, count, 1 + dice.below(3), dice, out);
                     series += BOUNDS.len() as u64 + 2;
                 } else {
                     out(Line::Sample(
@@ -98,12 +101,15 @@ impl Program {
 
 /// A histogram whose `count` observations are spread over the first `spread` buckets.
 fn histogram(
-    (name, labels): (&str, Labels<'_>),
-    (count, spread): (u64, u64),
+    name: &str,
+    labels: Labels<'_>,
+    count: u64,
+    spread: u64,
     dice: &mut Dice,
     out: Out<'_>,
 ) {
-    let (bucket, moves) = (format!("{name}_bucket"), dice.chance(50));
+    let bucket = format!("{name}_bucket");
+    let moves = dice.chance(50);
     let mut all = labels.to_vec();
     for (bound, number) in BOUNDS.into_iter().zip(1..) {
         all.push(("le", bound));
@@ -126,7 +132,8 @@ fn histogram(
 /// The requests of one replica of a service. It has not met all errors that the others have.
 pub(super) fn routes(service: &str, seed: u64, replica: u64, out: Out<'_>) {
     const NAME: &str = "http_server_seconds";
-    let (dice, own) = (&mut Dice::new(&[seed]), &mut Dice::new(&[seed, replica]));
+    let dice = &mut Dice::new(&[seed]);
+    let own = &mut Dice::new(&[seed, replica]);
     let paths = [(); 20].map(|()| dice.word());
     let routes = (0..5 + dice.below(55)).map(|_| {
         (
@@ -141,7 +148,7 @@ pub(super) fn routes(service: &str, seed: u64, replica: u64, out: Out<'_>) {
             let route = format!("/{service}/{path}");
             let labels = [("method", method), ("route", &route), ("status", status)];
             let end = 10_u64.pow(2 + own.below(5) as u32);
-            histogram((NAME, &labels), (1 + own.below(end), 6), own, out);
+            histogram(NAME, &labels, 1 + own.below(end), 6, own, out);
         }
     }
 }
@@ -158,10 +165,8 @@ pub(super) struct Pod {
 impl Pod {
     /// The pod in place `number` of the cluster, after it was replaced `generation` times.
     pub(super) fn new(number: u64, generation: u64) -> Pod {
-        let (set, own) = (
-            &mut Dice::new(&[number / 3]),
-            &mut Dice::new(&[number, generation]),
-        );
+        let set = &mut Dice::new(&[number / 3]);
+        let own = &mut Dice::new(&[number, generation]);
         let app = set.words(2, "-");
         Pod {
             seed: own.below(u64::MAX),

@@ -16,10 +16,12 @@ pub(super) fn apply(labels: &mut Vec<(&str, &str)>) -> bool {
     let value = |name| {
         labels
             .iter()
-            .find(|one| one.0 == name)
-            .map_or("", |one| one.1)
+            .find(|label| label.0 == name)
+            .map_or("", |label| label.1)
     };
-    let (name, bound, pod) = (value("__name__"), value("le"), value("pod"));
+    let name = value("__name__");
+    let bound = value("le");
+    let pod = value("pod");
     labels.extend(pod.rsplit_once('-').map(|(start, _)| ("workload", start)));
     let is_unwanted =
         name.starts_with("container_") && (name.ends_with("_19") || name.ends_with("_29"));

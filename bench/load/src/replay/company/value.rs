@@ -45,7 +45,7 @@ impl Value {
         (self.0 % AGE_MS_END) as u32
     }
 
-    /// The value in an answer whose moving values have grown by `factor`.
+    /// The value in a response whose moving values have grown by `factor`.
     pub(super) fn at(self, factor: f64) -> f64 {
         let factor = if self.0 >> 10 & 1 == 1 { factor } else { 1.0 };
         ((self.0 >> 15) as f64 * factor).floor() / 10_u64.pow((self.0 >> 11 & 15) as u32) as f64

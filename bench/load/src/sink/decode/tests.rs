@@ -52,14 +52,15 @@ proptest! {
     /// different series have different keys.
     #[test]
     fn keys_are_those_of_the_labels(all in any_series()) {
-        let (one, two) = (encode::request(&all), encode::request_v2(&all));
+        let one = encode::request(&all);
+let two = encode::request_v2(&all);
         let mut table = SymbolTable::default();
         for kind in [KeyKind::Fields, KeyKind::Symbols] {
             let mut seen = std::collections::HashMap::new();
-            let mut one = WriteRequest::new(&one);
+            let mut write_request = WriteRequest::new(&one);
             let mut two = WriteRequest::new_v2(&two, &mut table).unwrap();
             for (labels, _) in &all {
-                let key = one.next_series().unwrap().unwrap().key(kind).unwrap();
+                let key = write_request.next_series().unwrap().unwrap().key(kind).unwrap();
                 prop_assert_eq!(two.next_series().unwrap().unwrap().key(kind), Ok(key));
                 prop_assert_eq!(seen.entry(key).or_insert(labels), &labels);
             }
@@ -205,9 +206,11 @@ pub(crate) mod encode {
 
     /// A 2.0 request. Symbol 0 is empty, equal names share a symbol, and each value has its own.
     pub(crate) fn request_v2(all: &[super::OwnedSeries]) -> Vec<u8> {
-        let (mut symbols, mut body) = (vec![""], Vec::new());
+        let mut symbols = vec![""];
+        let mut body = Vec::new();
         for (labels, samples) in all {
-            let (mut series, mut references) = (Vec::new(), Vec::new());
+            let mut series = Vec::new();
+            let mut references = Vec::new();
             for (name, value) in labels {
                 symbols.extend([name.as_str(), value]);
                 for text in [name, value] {

@@ -1,14 +1,14 @@
-//! Verifies the samples of a fleet that replays recorded answers.
+//! Verifies the samples of a fleet that replays recorded responses.
 //!
-//! The series [`ANSWER`] says which answer a scrape got. It may arrive after other samples of that
-//! scrape, which then wait for it.
+//! The series [`RESPONSE`] says which response a scrape got. It may arrive after other samples of
+//! that scrape, which then wait for it.
 
 use std::collections::HashMap;
 use std::sync::Arc;
 
 use super::{CHANGING, STAMPED, Verifier};
-use crate::replay::company::{ANSWERS, Company, Value};
-use crate::replay::{self, ANSWER, Recording};
+use crate::replay::company::{Company, REPLIES, Value};
+use crate::replay::{self, RESPONSE, Recording};
 use crate::scheme::{Check, Law, RESPONSES};
 use crate::sink::labels::{self, Class};
 use crate::sink::report::Defect;
@@ -31,7 +31,7 @@ struct Target {
     series: HashMap<u64, u64>,
     /// The last step of a company's rollouts whose series are in `series`.
     step: u64,
-    /// How many series it has in each answer.
+    /// How many series it has in each response.
     counts: Vec<u32>,
     /// Ascending by time.
     scrapes: Vec<Scrape>,
@@ -40,9 +40,9 @@ struct Target {
 #[derive(Default)]
 struct Scrape {
     at: u32,
-    answer: Option<usize>,
+    response: Option<usize>,
     samples: u32,
-    /// The series and values that came before the answer was known.
+    /// The series and values that came before the response was known.
     waiting: Vec<(u64, f64)>,
 }
 
@@ -56,12 +56,17 @@ impl Target {
                     .iter()
                     .map(|(key, value)| (*key, value.0)),
             );
-            vec![series.len() as u32; ANSWERS as usize]
+            vec![series.len() as u32; REPLIES as usize]
         } else {
-            let (program, host) = (recording.program(number), recording.host(number));
-            for ((index, one), kept) in (0..).zip(&program.series).zip(program.kept(host)) {
+            let program = recording.program(number);
+            let host = recording.host(number);
+            for ((index, other_series), kept) in (0..).zip(&program.series).zip(program.kept(host))
+            {
                 if kept {
-                    series.insert(replay::identity(borrowed(&one.labels(host))), index);
+                    series.insert(
+                        replay::identity(borrowed(&other_series.labels(host))),
+                        index,
+                    );
                 }
             }
             program.counts(host)
@@ -90,9 +95,13 @@ impl Target {
     }
 
     fn scrape(&mut self, at: u32) -> &mut Scrape {
-        let later = self.scrapes.iter().rev().take_while(|one| one.at >= at);
+        let later = self
+            .scrapes
+            .iter()
+            .rev()
+            .take_while(|scrape| scrape.at >= at);
         let index = self.scrapes.len() - later.count();
-        if self.scrapes.get(index).is_none_or(|one| one.at != at) {
+        if self.scrapes.get(index).is_none_or(|scrape| scrape.at != at) {
             let scrape = Scrape {
                 at,
                 ..Scrape::default()
@@ -139,7 +148,7 @@ impl Replayed {
             let identity = replay::identity(pairs.iter().copied());
             if series.class == Class::Foreign
                 && !has("__name__", RESPONSES)
-                && !has("__name__", ANSWER)
+                && !has("__name__", RESPONSE)
             {
                 target.follow_rollouts(company, identity);
             }
@@ -153,8 +162,8 @@ impl Replayed {
         }
         if has("__name__", RESPONSES) {
             series.class = Class::Responses;
-        } else if has("__name__", ANSWER) {
-            series.class = Class::Answer;
+        } else if has("__name__", RESPONSE) {
+            series.class = Class::Response;
         } else {
             let is_own = |pair: &(&[u8], &[u8])| added.iter().all(|name| name.as_bytes() != pair.0);
             let identity = || replay::identity(pairs.iter().copied().filter(is_own));
@@ -175,13 +184,14 @@ impl Replayed {
         target.expect("BUG: a recorded series has no target")
     }
 
-    /// Checks a value against what a series has in an answer of the target `number`.
-    fn check(&self, number: u32, answer: usize, series: u64, value: f64) -> Check {
+    /// Checks a value against what a series has in a response of the target `number`.
+    fn check(&self, number: u32, response: usize, series: u64, value: f64) -> Check {
         if let Some(company) = &self.recording.company {
-            return Law::Constant(company.value(number, answer, Value(series))).check(value);
+            return Law::Constant(company.value(number, response, Value(series))).check(value);
         }
-        let (program, host) = (self.recording.program(number), self.recording.host(number));
-        match program.value(host, answer, series as u32) {
+        let program = self.recording.program(number);
+        let host = self.recording.host(number);
+        match program.value(host, response, series as u32) {
             Some(expected) => Law::Constant(expected).check(value),
             None => Check::Wrong,
         }
@@ -199,9 +209,10 @@ impl Replayed {
     pub(super) fn fits(&mut self, state: &Series, value: f64, at: u32) -> bool {
         let at = self.scraped_at(state, at);
         let target = self.target(state.target);
-        let (number, answer) = (target.number, target.scrape(at).answer);
-        let check = |answer| self.check(number, answer, state.identity, value);
-        answer.is_none_or(|answer| check(answer) != Check::Wrong)
+        let number = target.number;
+        let response = target.scrape(at).response;
+        let check = |response| self.check(number, response, state.identity, value);
+        response.is_none_or(|response| check(response) != Check::Wrong)
     }
 
     /// The samples that are missing in scrapes before `settled`. A target's last scrape is not
@@ -211,8 +222,8 @@ impl Replayed {
         for target in self.targets.iter().flatten() {
             let earlier = target.scrapes.iter().rev().skip(1);
             for scrape in earlier.filter(|scrape| scrape.at < settled) {
-                missing += u64::from(match scrape.answer {
-                    Some(answer) => target.counts[answer].saturating_sub(scrape.samples),
+                missing += u64::from(match scrape.response {
+                    Some(response) => target.counts[response].saturating_sub(scrape.samples),
                     None => 1,
                 });
             }
@@ -227,40 +238,41 @@ impl Verifier {
         replayed.expect("BUG: a recorded series without a recording")
     }
 
-    /// Takes a sample of [`ANSWER`], and checks the samples that waited for it.
-    pub(super) fn check_answer(&mut self, state: &Series, value: f64, at: u32) {
+    /// Takes a sample of [`RESPONSE`], and checks the samples that waited for it.
+    pub(super) fn check_response(&mut self, state: &Series, value: f64, at: u32) {
         let target = self.replayed().target(state.target);
         let number = target.number;
         if value.fract() != 0.0 || !(0.0..target.counts.len() as f64).contains(&value) {
-            return self.wrong_value(number, ANSWER.to_owned(), value, at);
+            return self.wrong_value(number, RESPONSE.to_owned(), value, at);
         }
         let scrape = target.scrape(at);
-        scrape.answer = Some(value as usize);
+        scrape.response = Some(value as usize);
         for (series, waited) in std::mem::take(&mut scrape.waiting) {
             self.compare(number, value as usize, series, waited, at);
         }
     }
 
-    /// Checks a sample of a recorded series, now or when the scrape's answer is known.
+    /// Checks a sample of a recorded series, now or when the scrape's response is known.
     pub(super) fn check_recorded(&mut self, state: &Series, value: f64, at: u32) {
         let at = self.replayed().scraped_at(state, at);
         let target = self.replayed().target(state.target);
-        let (number, series) = (target.number, state.identity);
+        let number = target.number;
+        let series = state.identity;
         let scrape = target.scrape(at);
         scrape.samples += 1;
-        match scrape.answer {
-            Some(answer) => self.compare(number, answer, series, value, at),
+        match scrape.response {
+            Some(response) => self.compare(number, response, series, value, at),
             None => scrape.waiting.push((series, value)),
         }
     }
 
-    fn compare(&mut self, number: u32, answer: usize, series: u64, value: f64, at: u32) {
+    fn compare(&mut self, number: u32, response: usize, series: u64, value: f64, at: u32) {
         let replayed = self.replayed();
-        match replayed.check(number, answer, series, value) {
+        match replayed.check(number, response, series, value) {
             Check::Right(_) => {}
             Check::Inexact(_) => self.totals.inexact += 1,
             Check::Wrong if let Some(company) = &replayed.recording.company => {
-                let right = company.value(number, answer, Value(series));
+                let right = company.value(number, response, Value(series));
                 self.wrong_value(
                     number,
                     format!("a series with the value {right:?}"),

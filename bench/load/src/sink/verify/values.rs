@@ -91,7 +91,8 @@ impl Verifier {
         at: u32,
         series: &TimeSeries<'_>,
     ) {
-        let (before_ms, at_ms) = (self.ms(next.last), self.ms(at));
+        let before_ms = self.ms(next.last);
+        let at_ms = self.ms(at);
         let place = match law(shape, next.identity).check(value) {
             Check::Right(place) => place,
             Check::Inexact(place) => {

@@ -3,38 +3,38 @@
 use super::*;
 use ringscrape_server::{Sites, serve};
 
-/// A cluster in which only the peer `b` answers.
+/// A cluster in which only the peer `b` responds.
 #[derive(Debug)]
 struct OtherNode;
 
 impl Peers for OtherNode {
-    fn ask(&self, node: &str, question: Vec<u8>) -> Answering {
+    fn ask(&self, node: &str, request: Vec<u8>) -> Answering {
         let is_there = node == "b";
         Box::pin(async move {
             if !is_there {
                 return Err("no connection".to_owned());
             }
             let (queries, asked) = mpsc::channel(8);
-            tokio::spawn(answer_all(asked));
-            Ok(peers::answer(&queries, &question).await)
+            tokio::spawn(respond_to_all(asked));
+            Ok(peers::answer(&queries, &request).await)
         })
     }
 }
 
 /// A fake control loop that answers queries with fixed data.
-async fn answer_all(mut asked: mpsc::Receiver<Query>) {
+async fn respond_to_all(mut asked: mpsc::Receiver<Query>) {
     while let Some(query) = asked.recv().await {
         match query {
-            Query::Cluster(answer) => {
+            Query::Cluster(reply) => {
                 let (view, mut fleet) = some_view();
                 fleet.peers = Some(Arc::new(OtherNode));
-                answer.send((view, fleet)).ok().unwrap();
+                reply.send((view, fleet)).ok().unwrap();
             }
-            Query::Fleet(answer) => {
+            Query::Fleet(reply) => {
                 let mut fleet = some_view().1;
                 fleet.peers = Some(Arc::new(OtherNode));
                 fleet.timeline = Some(steady(plain(&["a", "b", "gone"])));
-                answer.send(fleet).ok().unwrap();
+                reply.send(fleet).ok().unwrap();
             }
             Query::Health { keys, answer } => {
                 let targets = some_targets(10).into_iter();
@@ -49,15 +49,15 @@ async fn answer_all(mut asked: mpsc::Receiver<Query>) {
                     last_scrape_ms: Some(NOW_MS - 1),
                     last_duration_s: 0.25,
                 };
-                let found = targets.filter(|one| wanted(one.key.0)).map(status);
+                let found = targets.filter(|target| wanted(target.key.0)).map(status);
                 answer.send(found.collect()).unwrap();
             }
-            Query::Overview(answer) => {
+            Query::Overview(reply) => {
                 let view = OverviewView {
                     samples_per_second: 1_234.5,
                     ..OverviewView::default()
                 };
-                answer.send(view).unwrap();
+                reply.send(view).unwrap();
             }
             Query::Drain { is_drained, answer } => {
                 let result = if is_drained {
@@ -67,7 +67,7 @@ async fn answer_all(mut asked: mpsc::Receiver<Query>) {
                 };
                 answer.send(result).unwrap();
             }
-            Query::Jobs(answer) => answer.send(Vec::new()).unwrap(),
+            Query::Jobs(reply) => reply.send(Vec::new()).unwrap(),
             Query::Forget { node, answer } => {
                 let result = (node == "d+1").then_some(()).ok_or("alive".to_owned());
                 answer.send(result).unwrap();
@@ -85,7 +85,7 @@ struct Api {
 impl Api {
     async fn start(lifecycle: bool) -> Self {
         let (queries, asked) = mpsc::channel(8);
-        tokio::spawn(answer_all(asked));
+        tokio::spawn(respond_to_all(asked));
         let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
         let url = format!("http://{}", listener.local_addr().unwrap());
         let options = ApiOptions {
@@ -119,12 +119,12 @@ impl Api {
 #[tokio::test]
 async fn the_page_of_the_cluster() {
     let api = Api::start(false).await;
-    let (status, answer) = api.get("/api/v1/cluster?scope=all").await;
-    assert_eq!(status, 200, "{answer}");
+    let (status, response) = api.get("/api/v1/cluster?scope=all").await;
+    assert_eq!(status, 200, "{response}");
     let golden: Value = serde_json::from_str(include_str!("cluster.json")).unwrap();
-    let text = serde_json::to_string_pretty(&answer).unwrap();
-    assert_eq!(answer, golden, "{text}");
-    let read: ClusterView = serde_json::from_value(answer["data"].clone()).unwrap();
+    let text = serde_json::to_string_pretty(&response).unwrap();
+    assert_eq!(response, golden, "{text}");
+    let read: ClusterView = serde_json::from_value(response["data"].clone()).unwrap();
     assert_eq!(read.members.len(), 4);
     let (_, peers) = api.get("/api/v0/web/peers").await;
     let golden = json!([
@@ -140,12 +140,15 @@ async fn the_ring_of_grafana_agent() {
     let api = Api::start(false).await;
     let url = format!("{}/debug/ring", api.url);
     let asked = api.client.get(&url).header("Accept", "application/json");
-    let answer = asked.send().await.unwrap();
-    assert_eq!(answer.headers()["content-type"], "application/json");
-    let ring: Value = serde_json::from_slice(&answer.bytes().await.unwrap()).unwrap();
+    let response = asked.send().await.unwrap();
+    assert_eq!(response.headers()["content-type"], "application/json");
+    let ring: Value = serde_json::from_slice(&response.bytes().await.unwrap()).unwrap();
     let states = ["LEAVING", "ACTIVE", "JOINING", "UNHEALTHY"];
     let found = ring["shards"].as_array().unwrap().iter();
-    assert_eq!(found.map(|one| &one["state"]).collect::<Vec<_>>(), states);
+    assert_eq!(
+        found.map(|value| &value["state"]).collect::<Vec<_>>(),
+        states
+    );
     let seen = crate::json::timestamp(Some(NOW_MS));
     let first = json!({
         "id": "a",
@@ -158,9 +161,9 @@ async fn the_ring_of_grafana_agent() {
     });
     assert_eq!((&ring["shards"][0], &ring["now"]), (&first, &json!(seen)));
     // A browser is redirected to the cluster's page.
-    let answer = api.client.get(&url).send().await.unwrap();
+    let response = api.client.get(&url).send().await.unwrap();
     assert_eq!(
-        (answer.status().as_u16(), answer.url().path()),
+        (response.status().as_u16(), response.url().path()),
         (200, "/cluster")
     );
 }
@@ -169,18 +172,22 @@ async fn the_ring_of_grafana_agent() {
 async fn pages_of_targets() {
     let api = Api::start(false).await;
     let page = async |query: &str| {
-        let (_, mut answer) = api.get(&format!("/api/v1/cluster/targets?{query}")).await;
-        answer["data"].take()
+        let (_, mut response) = api.get(&format!("/api/v1/cluster/targets?{query}")).await;
+        response["data"].take()
     };
     let own = page("limit=1000").await;
     let list = own["targets"].as_array().unwrap();
     assert_eq!((list.len(), own["total"].as_u64()), (11, Some(11)));
-    for one in list {
-        assert_eq!(one["health"].is_null(), one["owner"] != "a", "{one}");
+    for value in list {
+        assert_eq!(value["health"].is_null(), value["owner"] != "a", "{value}");
     }
     let all = page("limit=1000&scope=all").await;
-    for one in all["targets"].as_array().unwrap() {
-        assert_eq!(one["health"].is_null(), one["owner"] == "gone", "{one}");
+    for value in all["targets"].as_array().unwrap() {
+        assert_eq!(
+            value["health"].is_null(),
+            value["owner"] == "gone",
+            "{value}"
+        );
     }
     // Like a node of an earlier release, `b` answers only about health.
     let older = "b: the sizes of its targets are missing: it does not know the question: releases \
@@ -206,9 +213,9 @@ async fn pages_of_targets() {
     assert_eq!(reversed["targets"][9]["url"], list[0]["url"]);
 
     for bad in ["sort=area", "state=ill", "limit=x", "scope=none"] {
-        let (status, answer) = api.get(&format!("/api/v1/cluster/targets?{bad}")).await;
-        assert_eq!(status, 400, "{answer}");
-        assert_eq!(answer["errorType"], "bad_data");
+        let (status, response) = api.get(&format!("/api/v1/cluster/targets?{bad}")).await;
+        assert_eq!(status, 400, "{response}");
+        assert_eq!(response["errorType"], "bad_data");
     }
 }
 
@@ -229,8 +236,8 @@ async fn owner_and_what_if_by_http() {
         ("what-if?leave=x", 404),
         ("what-if?leave=b", 200),
     ] {
-        let (status, answer) = api.get(&format!("/api/v1/cluster/{path}")).await;
-        assert_eq!(status, expected, "{path}: {answer}");
+        let (status, response) = api.get(&format!("/api/v1/cluster/{path}")).await;
+        assert_eq!(status, expected, "{path}: {response}");
     }
 }
 
@@ -254,7 +261,8 @@ async fn draining_needs_permission_and_the_same_origin() {
 
 #[tokio::test]
 async fn forgetting_needs_permission_the_same_origin_and_a_name() {
-    let (closed, open) = (Api::start(false).await, Api::start(true).await);
+    let closed = Api::start(false).await;
+    let open = Api::start(true).await;
     for (path, field) in [
         ("/api/v1/cluster/forget", "node"),
         ("/debug/ring", "forget"),
@@ -265,13 +273,13 @@ async fn forgetting_needs_permission_the_same_origin_and_a_name() {
         assert_eq!(open.post(path, &open.url).await, 400);
         assert_eq!(open.post(&named, &open.url).await, 200);
         let form = open.client.post(format!("{}{path}", open.url));
-        let answer = form
+        let response = form
             .body(format!("{field}=d%2B1&{field}=b"))
             .send()
             .await
             .unwrap();
-        assert_eq!(answer.status(), 409);
-        let text = answer.text().await.unwrap();
+        assert_eq!(response.status(), 409);
+        let text = response.text().await.unwrap();
         assert!(text.contains("alive (forgotten so far: d+1)"), "{text}");
     }
 }

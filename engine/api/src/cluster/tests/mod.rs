@@ -1,6 +1,6 @@
 //! Tests the cluster's API views against a fixed set of members and targets.
 
-use super::last_scrapes::LastScrapes;
+use super::last_scrapes::LastScrapeIndex;
 use super::pages::{PageQuery, page};
 use super::peers::{self, Answering, Peers};
 use super::*;
@@ -87,11 +87,11 @@ fn steady(view: Arc<View>) -> Arc<Timeline> {
 }
 
 fn owners(fleet: &Fleet, query: &TargetQuery, left: Option<&str>) -> Result<OwnersView, String> {
-    super::owners((fleet, &FleetTargets::of(&fleet.targets)), query, left)
+    super::owners(fleet, &FleetTargets::of(&fleet.targets), query, left)
 }
 
 fn what_if(fleet: &Fleet, leave: &str) -> Result<WhatIfView, String> {
-    super::what_if((fleet, &FleetTargets::of(&fleet.targets)), leave)
+    super::what_if(fleet, &FleetTargets::of(&fleet.targets), leave)
 }
 
 fn first_owner(fleet: Fleet) -> OwnerView {
@@ -229,7 +229,7 @@ fn reasons_name_zones_and_budgets() {
         (2_000, "eu", 2_000, "b", "in the target's zone eu"),
         (2_000, "eu", 800, "a", "the target's zone eu is full"),
         (800, "", 2_000, "b", "no member is in the target's zone eu"),
-        (800, "eu", 899, "", "no member has room for it"),
+        (800, "eu", 899, "", "no member has capacity for it"),
     ] {
         let found = first_owner(zoned(&[("a", "us", budget_a), ("b", zone_b, budget_b)]));
         assert_eq!(found.owner.unwrap_or_default(), expected);
@@ -243,7 +243,7 @@ fn reasons_name_zones_and_budgets() {
     assert_eq!((status.targets_unowned, status.targets_refused), (1, 1));
     let query = PageQuery::parse(&[("state".into(), "unowned".into())].into()).unwrap();
     let targets = FleetTargets::of(&refusing.targets);
-    let found = page((&refusing, &targets), &query, &LastScrapes::default());
+    let found = page(&refusing, &targets, &query, &LastScrapeIndex::default());
     assert_eq!(found.matched, 1);
     assert!(
         found.targets[0]
@@ -417,7 +417,7 @@ fn moves_are_noted_once_and_for_an_hour() {
     views.insert(2, (NOW_MS - 5_000, reweighted));
     let second = Timeline::new("a".into(), views);
     log.observe(&second, crashed, targets, NOW_MS + 10_000);
-    let causes: Vec<String> = log.moves().into_iter().map(|one| one.cause).collect();
+    let causes: Vec<String> = log.moves().into_iter().map(|view| view.cause).collect();
     assert_eq!(causes, ["crash", "weight", "join"]);
     assert_eq!(log.totals()["join"], join.targets);
     let empty = Timeline::new("a".into(), vec![(0, plain(&["a"]))]);

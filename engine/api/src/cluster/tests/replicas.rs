@@ -12,11 +12,11 @@ fn replicas_are_told_apart() {
         owners(&fleet, &query, None).unwrap().owners
     };
     let of_two = owners_in(Some(steady(plain(&["a", "b"]))));
-    let numbers: Vec<&str> = of_two.iter().map(|one| &*one.labels["replica"]).collect();
+    let numbers: Vec<&str> = of_two.iter().map(|view| &*view.labels["replica"]).collect();
     assert_eq!(numbers, ["0", "1", "2"]);
     let owners: BTreeSet<&str> = of_two[..2]
         .iter()
-        .filter_map(|one| one.owner.as_deref())
+        .filter_map(|view| view.owner.as_deref())
         .collect();
     assert_eq!(owners, BTreeSet::from(["a", "b"]));
     assert!(
@@ -31,7 +31,10 @@ fn replicas_are_told_apart() {
          another replica; one more member is needed"
     );
     let unclustered = owners_in(None);
-    let owners: Vec<Option<&str>> = unclustered.iter().map(|one| one.owner.as_deref()).collect();
+    let owners: Vec<Option<&str>> = unclustered
+        .iter()
+        .map(|view| view.owner.as_deref())
+        .collect();
     assert_eq!(owners, [Some("a"), None, None]);
     assert!(
         unclustered[1]

@@ -40,8 +40,8 @@ async fn etags_are_revisions() {
 async fn conditions_that_do_not_hold_are_412() {
     let api = Api::start().await;
     let put = async |text: &str, header: (&str, &str)| {
-        let answer = api.ask("PUT", "config/a", &with_job(text), &[header]).await;
-        (answer.status, answer.json()["data"]["error"].clone())
+        let response = api.ask("PUT", "config/a", &with_job(text), &[header]).await;
+        (response.status, response.json()["data"]["error"].clone())
     };
     let (status, error) = put("x", ("If-Match", "*")).await;
     assert_eq!(
@@ -56,10 +56,10 @@ async fn conditions_that_do_not_hold_are_412() {
     assert_eq!(put("y", ("If-Match", "\"1\"")).await.0, 200);
     assert_eq!(put("z", ("If-Match", "nonsense")).await.0, 400);
     let delete = async |tag: &str| {
-        let answer = api
+        let response = api
             .ask("DELETE", "config/a", "", &[("If-Match", tag)])
             .await;
-        answer.status
+        response.status
     };
     assert_eq!(delete("\"1\"").await, 412);
     assert_eq!(delete("\"2\"").await, 200);
@@ -95,9 +95,9 @@ async fn lists_with_contents_come_in_pages() {
 #[tokio::test]
 async fn contents_need_the_flag_of_reading() {
     let api = Api::with(|setup| setup.options = ApiOptions::default()).await;
-    let answer = api.get("configs?contents=true").await;
+    let response = api.get("configs?contents=true").await;
     assert_eq!(
-        (answer.status, &*answer.text),
+        (response.status, &*response.text),
         (404, "404 - config endpoint is disabled")
     );
     assert_eq!(api.get("configs?details=true").await.status, 200);
@@ -112,14 +112,14 @@ async fn a_batch_is_made_as_a_whole() {
         {"action": "put", "name": "b", "value": with_job("b")},
         {"action": "delete", "name": "old", "if_revision": 1},
     ]});
-    let answer = api.batch("", &batch).await;
+    let response = api.batch("", &batch).await;
     let wanted = json!({"revision": 2, "dry_run": false, "changes": [
         {"name": "a", "outcome": "created"},
         {"name": "b", "outcome": "created"},
         {"name": "old", "outcome": "deleted", "revision_before": 1},
     ]});
     assert_eq!(
-        (answer.status, answer.data()),
+        (response.status, response.data()),
         (200, wanted),
         "a job may move within a batch"
     );
@@ -154,20 +154,20 @@ async fn of_a_batch_with_a_fault_nothing_is_made() {
         all.extend(changes);
         let batch = json!({"changes": all});
         for query in ["", "?dry_run=true"] {
-            let answer = api.batch(query, &batch).await;
-            assert_eq!(answer.status, status, "{batch}: {}", answer.text);
+            let response = api.batch(query, &batch).await;
+            assert_eq!(response.status, status, "{batch}: {}", response.text);
             assert_eq!(api.names(), ["a"], "{batch}");
         }
     }
-    let answer = api
+    let response = api
         .batch("", &json!({"changes": [put("b", "["), put("c", "x: 1")]}))
         .await;
-    let errors = answer.data()["errors"].clone();
+    let errors = response.data()["errors"].clone();
     assert_eq!(
         (&errors[0]["name"], &errors[1]["name"]),
         (&json!("b"), &json!("c"))
     );
-    answer.assert_error(400, "nothing was changed");
+    response.assert_error(400, "nothing was changed");
     let unknown_key = json!({"changes": [], "more": 1});
     assert_eq!(api.batch("", &unknown_key).await.status, 400);
     assert_eq!(api.batch("", &json!({"changes": []})).await.status, 200);
@@ -184,9 +184,9 @@ async fn a_dry_run_tells_and_changes_nothing() {
         put("b", &with_job("b")),
         put("c", &with_job("c")),
     ]});
-    let answer = api.batch("?dry_run=true", &batch).await;
-    assert!(!answer.text.contains("HUSH"), "{}", answer.text);
-    let data = answer.data();
+    let response = api.batch("?dry_run=true", &batch).await;
+    assert!(!response.text.contains("HUSH"), "{}", response.text);
+    let data = response.data();
     let diff = data["changes"][0]["diff"].as_str().unwrap();
     assert!(
         diff.contains("-- job_name: a\n+- job_name: other\n"),
@@ -202,11 +202,11 @@ async fn a_dry_run_tells_and_changes_nothing() {
         (&data["dry_run"], api.names()),
         (&json!(true), vec!["a".into(), "b".into()])
     );
-    let one = api
+    let response = api
         .ask("PUT", "config/b?dry_run=true", &with_job("b"), &[])
         .await;
     assert_eq!(
-        (one.status, &one.data()["changes"][0]["outcome"]),
+        (response.status, &response.data()["changes"][0]["outcome"]),
         (200, &json!("unchanged"))
     );
     let bad = api.ask("PUT", "config/b?dry_run=true", "x: 1", &[]).await;
@@ -239,9 +239,13 @@ async fn errors_of_the_store_have_their_status() {
         (Mode::Gone, true, 503, "cannot be reached"),
         (Mode::Refuses, false, 400, "too large"),
     ] {
-        let api = Api::with(|setup| (setup.mode, setup.is_embedded) = (mode, is_embedded)).await;
-        let answer = api.put("a", &with_job("a")).await;
-        answer.assert_error(status, error);
+        let api = Api::with(|setup| {
+            setup.mode = mode;
+            setup.is_embedded = is_embedded;
+        })
+        .await;
+        let response = api.put("a", &with_job("a")).await;
+        response.assert_error(status, error);
     }
 }
 
@@ -254,11 +258,11 @@ async fn what_is_too_large_is_refused() {
     .await;
     let long = format!("{}#{}", with_job("a"), "x".repeat(100));
     assert_eq!(api.put("a", &long).await.status, 413);
-    let answer = api.batch("", &json!({"changes": [put("a", &long)]})).await;
-    assert_eq!((answer.status, api.names().len()), (400, 0));
+    let response = api.batch("", &json!({"changes": [put("a", &long)]})).await;
+    assert_eq!((response.status, api.names().len()), (400, 0));
     assert_eq!(api.put("a", &with_job("a")).await.status, 201);
-    let answer = api.put("b", &with_job("b")).await;
-    answer.assert_error(400, "limit of 1");
+    let response = api.put("b", &with_job("b")).await;
+    response.assert_error(400, "limit of 1");
     assert_eq!(api.put("a", &with_job("c")).await.status, 200);
     let swap = json!({"changes": [put("b", &with_job("b")), {"action": "delete", "name": "a"}]});
     assert_eq!(api.batch("", &swap).await.status, 200);
@@ -267,20 +271,20 @@ async fn what_is_too_large_is_refused() {
 #[tokio::test]
 async fn tokens_decide_who_reads_and_writes() {
     let api = Api::with(|setup| setup.access = tokens("read")).await;
-    let answer = api.get("configs").await;
+    let response = api.get("configs").await;
     assert_eq!(
-        (answer.status, answer.header("www-authenticate")),
+        (response.status, response.header("www-authenticate")),
         (401, Some("Bearer"))
     );
-    assert_eq!(answer.json()["status"], "error");
+    assert_eq!(response.json()["status"], "error");
     let token = [("Authorization", "Bearer abc")];
     assert_eq!(api.ask("GET", "configs", "", &token).await.status, 200);
-    let answer = api.ask("PUT", "config/a", &with_job("a"), &token).await;
-    assert_eq!((answer.status, api.names().len()), (403, 0));
+    let response = api.ask("PUT", "config/a", &with_job("a"), &token).await;
+    assert_eq!((response.status, api.names().len()), (403, 0));
 
     let api = Api::with(|setup| setup.access = tokens("write")).await;
-    let answer = api.ask("PUT", "config/a", &with_job("a"), &token).await;
-    assert_eq!(answer.status, 201);
+    let response = api.ask("PUT", "config/a", &with_job("a"), &token).await;
+    assert_eq!(response.status, 201);
     let wrong = [("Authorization", "Bearer abd")];
     let batch = json!({"changes": []}).to_string();
     for (method, path, body) in [
@@ -289,8 +293,8 @@ async fn tokens_decide_who_reads_and_writes() {
         ("POST", "configs", batch),
         ("GET", "configs/a", String::new()),
     ] {
-        let answer = api.ask(method, path, &body, &wrong).await;
-        assert_eq!(answer.status, 401, "{method} {path}");
+        let response = api.ask(method, path, &body, &wrong).await;
+        assert_eq!(response.status, 401, "{method} {path}");
     }
     let page = api.ask("GET", "configs?details=true", "", &token).await;
     assert_eq!(page.data()["items"][0]["changed_by"], "ci");
@@ -308,8 +312,8 @@ async fn closed_by_default_to_other_sites_and_hosts() {
         (true, ("Origin", "http://evil.example"), 403),
     ] {
         let api = Api::with(|setup| setup.options.lifecycle = lifecycle).await;
-        let answer = api.ask("PUT", "config/a", &with_job("a"), &[header]).await;
-        assert_eq!(answer.status, status, "{header:?}");
+        let response = api.ask("PUT", "config/a", &with_job("a"), &[header]).await;
+        assert_eq!(response.status, status, "{header:?}");
         assert_eq!(api.names().is_empty(), status == 403);
     }
 }

@@ -8,16 +8,19 @@ use serde_json::json;
 #[tokio::test]
 async fn list_is_names_in_an_envelope() {
     let api = Api::start().await;
-    let answer = api.get("configs").await;
-    assert_eq!(answer.status, 200);
-    assert_eq!(answer.text, r#"{"data":{"configs":[]},"status":"success"}"#);
+    let response = api.get("configs").await;
+    assert_eq!(response.status, 200);
+    assert_eq!(
+        response.text,
+        r#"{"data":{"configs":[]},"status":"success"}"#
+    );
     for name in ["b", "a", "c"] {
         assert_eq!(api.put(name, &with_job(name)).await.status, 201);
     }
-    let answer = api.get("configs").await;
-    assert_eq!(answer.header("content-type"), Some("application/json"));
+    let response = api.get("configs").await;
+    assert_eq!(response.header("content-type"), Some("application/json"));
     let wanted = json!({"status": "success", "data": {"configs": ["a", "b", "c"]}});
-    assert_eq!(answer.json(), wanted);
+    assert_eq!(response.json(), wanted);
 }
 
 #[tokio::test]
@@ -32,13 +35,13 @@ async fn without_the_service_there_is_no_config_store() {
         ("DELETE", "config/a"),
         ("POST", "configs"),
     ] {
-        let answer = api.ask(method, path, "", &[]).await;
+        let response = api.ask(method, path, "", &[]).await;
         assert_eq!(
-            (answer.status, answer.json()),
+            (response.status, response.json()),
             (404, wanted.clone()),
             "{method} {path}"
         );
-        assert_eq!(answer.header("content-type"), Some("application/json"));
+        assert_eq!(response.header("content-type"), Some("application/json"));
     }
 }
 
@@ -50,11 +53,11 @@ async fn get_of_one_is_disabled_without_its_flag() {
             setup.is_on = is_on;
         })
         .await;
-        let answer = api.get("configs/exists").await;
-        assert_eq!(answer.status, 404);
-        assert_eq!(answer.text, "404 - config endpoint is disabled");
+        let response = api.get("configs/exists").await;
+        assert_eq!(response.status, 404);
+        assert_eq!(response.text, "404 - config endpoint is disabled");
         assert_eq!(
-            answer.header("content-type"),
+            response.header("content-type"),
             Some("text/plain; charset=utf-8")
         );
     }
@@ -64,10 +67,10 @@ async fn get_of_one_is_disabled_without_its_flag() {
 async fn get_of_one_is_yaml_under_its_name() {
     let api = Api::start().await;
     api.put("exists", &with_job("a")).await;
-    let answer = api.get("configs/exists").await;
+    let response = api.get("configs/exists").await;
     let value = "name: exists\nscrape_configs:\n- job_name: a\n";
     let wanted = json!({"status": "success", "data": {"value": value}});
-    assert_eq!((answer.status, answer.json()), (200, wanted));
+    assert_eq!((response.status, response.json()), (200, wanted));
 }
 
 #[tokio::test]
@@ -75,9 +78,9 @@ async fn get_of_one_scrubs_secrets() {
     let api = Api::start().await;
     let text = "remote_write:\n- url: http://me:SCRUBME@localhost/\n  headers: {X-A: SCRUBME}\n";
     assert_eq!(api.put("exists", text).await.status, 201);
-    let answer = api.get("configs/exists").await;
-    assert!(!answer.text.contains("SCRUBME"), "{}", answer.text);
-    assert!(answer.text.contains("X-A: <secret>"), "{}", answer.text);
+    let response = api.get("configs/exists").await;
+    assert!(!response.text.contains("SCRUBME"), "{}", response.text);
+    assert!(response.text.contains("X-A: <secret>"), "{}", response.text);
     let page = api.get("configs?contents=true").await;
     assert!(!page.text.contains("SCRUBME") && page.text.contains("<secret>"));
 }
@@ -85,10 +88,10 @@ async fn get_of_one_scrubs_secrets() {
 #[tokio::test]
 async fn get_of_a_missing_one_is_404() {
     let api = Api::start().await;
-    let answer = api.get("configs/does-not-exist").await;
+    let response = api.get("configs/does-not-exist").await;
     let error = json!({"error": "configuration does-not-exist does not exist"});
-    assert_eq!(answer.json(), json!({"status": "error", "data": error}));
-    assert_eq!(answer.status, 404);
+    assert_eq!(response.json(), json!({"status": "error", "data": error}));
+    assert_eq!(response.status, 404);
 }
 
 #[tokio::test]
@@ -96,12 +99,12 @@ async fn put_and_post_create_with_201_and_update_with_200_without_data() {
     for method in ["PUT", "POST"] {
         let api = Api::start().await;
         for (text, status) in [("a", 201), ("b", 200), ("b", 200)] {
-            let answer = api.ask(method, "config/x", &with_job(text), &[]).await;
+            let response = api.ask(method, "config/x", &with_job(text), &[]).await;
             assert_eq!(
-                (answer.status, &*answer.text),
+                (response.status, &*response.text),
                 (status, r#"{"status":"success"}"#)
             );
-            assert_eq!(answer.header("content-type"), Some("application/json"));
+            assert_eq!(response.header("content-type"), Some("application/json"));
         }
         assert_eq!(api.shared.counters.read(), [1, 2, 0]);
     }
@@ -155,8 +158,8 @@ max_wal_time: 4h0m0s
 remote_flush_deadline: 1m0s
 ";
     let api = Api::start().await;
-    let answer = api.ask("POST", "config/x", text, &[]).await;
-    assert_eq!(answer.status, 201, "{}", answer.text);
+    let response = api.ask("POST", "config/x", text, &[]).await;
+    assert_eq!(response.status, 201, "{}", response.text);
 }
 
 #[tokio::test]
@@ -164,8 +167,12 @@ async fn names_are_percent_decoded() {
     let api = Api::start().await;
     assert_eq!(api.put("hello%2Fworld", &with_job("a")).await.status, 201);
     assert_eq!(api.names(), ["hello/world"]);
-    let answer = api.get("configs/hello%2Fworld").await;
-    assert!(answer.text.contains("name: hello/world"), "{}", answer.text);
+    let response = api.get("configs/hello%2Fworld").await;
+    assert!(
+        response.text.contains("name: hello/world"),
+        "{}",
+        response.text
+    );
     assert_eq!(api.delete("hello%2fworld").await.status, 200);
     assert!(api.names().is_empty());
 }
@@ -179,9 +186,9 @@ async fn undecodable_names_are_400() {
         ("DELETE", "config/"),
     ] {
         for name in ["a%zz", "a%ff", "%0a"] {
-            let answer = api.ask(method, &format!("{path}{name}"), "", &[]).await;
-            assert_eq!(answer.status, 400, "{method} {name}: {}", answer.text);
-            assert_eq!(answer.json()["status"], "error");
+            let response = api.ask(method, &format!("{path}{name}"), "", &[]).await;
+            assert_eq!(response.status, 400, "{method} {name}: {}", response.text);
+            assert_eq!(response.json()["status"], "error");
         }
     }
 }
@@ -203,9 +210,9 @@ async fn an_invalid_text_is_400() {
         ("scrape_confugs: []", invalid, "scrape_confugs"),
         ("scrape_configs: [{job_name: ''}]", invalid, "job_name"),
     ] {
-        let answer = api.put("a", text).await;
-        answer.assert_error(400, part);
-        assert!(answer.error().starts_with(prefix), "{}", answer.text);
+        let response = api.put("a", text).await;
+        response.assert_error(400, part);
+        assert!(response.error().starts_with(prefix), "{}", response.text);
         assert!(api.names().is_empty());
     }
 }
@@ -214,12 +221,15 @@ async fn an_invalid_text_is_400() {
 async fn a_job_name_of_another_config_is_400() {
     let api = Api::start().await;
     assert_eq!(api.put("a", &with_job("one")).await.status, 201);
-    let answer = api.put("b", &with_job("one")).await;
+    let response = api.put("b", &with_job("one")).await;
     let wanted = "failed to check uniqueness of config: found multiple scrape configs in config \
                   store with job name \"one\": configuration \"a\" has it";
-    assert_eq!((answer.status, answer.error()), (400, wanted.to_owned()));
-    let answer = api.put("b", &with_job("of-file")).await;
-    answer.assert_error(400, "the node's file");
+    assert_eq!(
+        (response.status, response.error()),
+        (400, wanted.to_owned())
+    );
+    let response = api.put("b", &with_job("of-file")).await;
+    response.assert_error(400, "the node's file");
     let again = api.put("a", &with_job("one")).await;
     assert_eq!(again.status, 200, "a configuration may keep its own job");
     assert_eq!(api.names(), ["a"]);
@@ -228,7 +238,8 @@ async fn a_job_name_of_another_config_is_400() {
 #[tokio::test]
 async fn two_at_once_cannot_take_one_job_name() {
     let api = Api::start().await;
-    let (a, b) = (with_job("one"), with_job("one"));
+    let a = with_job("one");
+    let b = with_job("one");
     let (a, b) = tokio::join!(api.put("a", &a), api.put("b", &b));
     let mut statuses = [a.status, b.status];
     statuses.sort_unstable();
@@ -239,14 +250,14 @@ async fn two_at_once_cannot_take_one_job_name() {
 async fn delete_is_200_and_of_a_missing_one_404() {
     let api = Api::start().await;
     api.put("deleteme", &with_job("a")).await;
-    let answer = api.delete("deleteme").await;
+    let response = api.delete("deleteme").await;
     assert_eq!(
-        (answer.status, &*answer.text),
+        (response.status, &*response.text),
         (200, r#"{"status":"success"}"#)
     );
-    let answer = api.delete("deleteme").await;
-    assert_eq!(answer.status, 404);
-    assert_eq!(answer.error(), "configuration deleteme does not exist");
+    let response = api.delete("deleteme").await;
+    assert_eq!(response.status, 404);
+    assert_eq!(response.error(), "configuration deleteme does not exist");
     assert_eq!(api.shared.counters.read(), [1, 0, 1]);
 }
 
@@ -254,14 +265,14 @@ async fn delete_is_200_and_of_a_missing_one_404() {
 async fn a_store_that_fails_is_500() {
     let api = Api::with(|setup| setup.mode = Mode::Gone).await;
     let text = with_job("a");
-    for (answer, begins) in [
+    for (response, begins) in [
         (api.get("configs").await, "failed to list configs: "),
         (api.get("configs/a").await, "failed to get config a: "),
         (api.put("a", &text).await, "failed to put config: "),
         (api.delete("a").await, "error deleting configuration: "),
     ] {
-        assert_eq!(answer.status, 500, "{}", answer.text);
-        assert!(answer.error().starts_with(begins), "{}", answer.text);
+        assert_eq!(response.status, 500, "{}", response.text);
+        assert!(response.error().starts_with(begins), "{}", response.text);
     }
     assert_eq!(api.shared.counters.read(), [0; 3]);
     assert_eq!(api.get("configs?stale=true").await.status, 200);
@@ -280,8 +291,8 @@ async fn a_node_that_is_stopping_says_so_in_the_envelope() {
         ("GET", "instances"),
         ("GET", "targets"),
     ] {
-        let answer = api.ask(method, path, "", &[]).await;
-        answer.assert_error(503, "is stopping");
+        let response = api.ask(method, path, "", &[]).await;
+        response.assert_error(503, "is stopping");
     }
 }
 
@@ -295,8 +306,8 @@ async fn other_methods_are_405() {
         ("PATCH", "config/a"),
         ("POST", "instances"),
     ] {
-        let answer = api.ask(method, path, "", &[]).await;
-        assert_eq!(answer.status, 405, "{method} {path}");
+        let response = api.ask(method, path, "", &[]).await;
+        assert_eq!(response.status, 405, "{method} {path}");
     }
     assert_eq!(api.get("config/a/b").await.status, 404);
 }
@@ -305,8 +316,8 @@ async fn other_methods_are_405() {
 async fn instances_are_the_names_of_configs_in_use() {
     let api = Api::start().await;
     for path in ["metrics/instances", "instances"] {
-        let answer = api.get(path).await;
-        assert_eq!(answer.json(), json!({"status": "success", "data": []}));
+        let response = api.get(path).await;
+        assert_eq!(response.json(), json!({"status": "success", "data": []}));
     }
     api.put("b", &with_job("x")).await;
     api.put("a", &with_job("y")).await;
@@ -338,8 +349,8 @@ fn two_targets() -> Vec<TargetStatus> {
 async fn targets_have_the_fields_of_the_agent() {
     let api = Api::with(|setup| setup.targets = two_targets).await;
     api.put("config", &with_job("mine")).await;
-    let answer = api.get("metrics/targets").await;
-    let mut list = answer.data();
+    let response = api.get("metrics/targets").await;
+    let mut list = response.data();
     let discovered = list[1]["discovered_labels"].take();
     assert_eq!(discovered["__address__"], "10.0.0.1:9100");
     let wanted = json!({
@@ -359,7 +370,7 @@ async fn targets_have_the_fields_of_the_agent() {
         (&json!(""), &json!("unknown"))
     );
     assert_eq!(list[0]["last_scrape"], "0001-01-01T00:00:00Z");
-    assert_eq!(api.get("targets").await.data(), answer.data());
+    assert_eq!(api.get("targets").await.data(), response.data());
 }
 
 #[tokio::test]
@@ -379,8 +390,8 @@ async fn lists_of_logs_are_empty() {
     let api = Api::with(|setup| setup.targets = two_targets).await;
     api.put("config", &with_job("mine")).await;
     for path in ["logs/instances", "logs/targets"] {
-        let answer = api.get(path).await;
+        let response = api.get(path).await;
         let wanted = json!({"status": "success", "data": []});
-        assert_eq!((answer.status, answer.json()), (200, wanted), "{path}");
+        assert_eq!((response.status, response.json()), (200, wanted), "{path}");
     }
 }

@@ -1,4 +1,4 @@
-//! Sends requests to an API with a store in memory, and checks the answers.
+//! Sends requests to an API with a store in memory, and checks the responses.
 
 mod added;
 mod agent;
@@ -178,19 +178,19 @@ impl Api {
             }
             while let Some(query) = asked.recv().await {
                 match query {
-                    Query::Service(answer) => drop(answer.send(service.clone())),
+                    Query::Service(reply) => drop(reply.send(service.clone())),
                     Query::Configs { answer, .. } => {
                         drop(answer.send(service.as_ref().map(node_configs).unwrap_or_default()));
                     }
-                    Query::Targets(answer) => {
+                    Query::Targets(reply) => {
                         let statuses = (setup.targets)();
                         let view = TargetsView {
                             statuses,
                             ..TargetsView::default()
                         };
-                        drop(answer.send(view));
+                        drop(reply.send(view));
                     }
-                    Query::Cluster(answer) => {
+                    Query::Cluster(reply) => {
                         let fleet = crate::cluster::Fleet {
                             me: "a".into(),
                             now_ms: 0,
@@ -199,7 +199,7 @@ impl Api {
                             local_jobs: Default::default(),
                             peers: None,
                         };
-                        drop(answer.send((crate::cluster::status::unclustered(&fleet), fleet)));
+                        drop(reply.send((crate::cluster::status::unclustered(&fleet), fleet)));
                     }
                     other => panic!("{other:?}"),
                 }

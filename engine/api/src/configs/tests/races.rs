@@ -38,8 +38,8 @@ async fn a_put_that_is_overtaken_again_and_again_gives_up() {
     let api = Api::start().await;
     api.put("a", &with_job("x")).await;
     (0..20).for_each(|n| overtake(&api, &format!("y{n}"), "them"));
-    let answer = api.put("a", &with_job("z")).await;
-    answer.assert_error(412, "was changed meanwhile");
+    let response = api.put("a", &with_job("z")).await;
+    response.assert_error(412, "was changed meanwhile");
     let left = api.memory.overtaking.lock().unwrap().len();
     assert_eq!(left, 20 - 7, "each attempt was overtaken");
 }
@@ -53,15 +53,15 @@ async fn job_names_are_checked_against_what_overtook() {
     let takes_job = change("b", &with_job("z"), "them");
     let batch = vec![takes_job, change("a", &with_job("y"), "them")];
     api.memory.overtaking.lock().unwrap().push_back(batch);
-    let answer = api.put("a", &with_job("z")).await;
-    answer.assert_error(400, "job name \"z\"");
+    let response = api.put("a", &with_job("z")).await;
+    response.assert_error(400, "job name \"z\"");
 }
 
 #[test]
 fn a_label_is_taken_from_the_revision_that_is_asked_for() {
     let wanted = |condition, managed_by: Option<&str>| RequestedChange {
         name: "a".into(),
-        what: Operation::Put {
+        operation: Operation::Put {
             text: "".into(),
             managed_by: managed_by.map(str::to_owned),
         },
@@ -78,12 +78,15 @@ fn a_label_is_taken_from_the_revision_that_is_asked_for() {
     ] {
         let one = [wanted(condition, None)];
         let found = (
-            changes::is_behind(&one, &known),
-            changes::is_behind(&one, &nothing),
+            changes::is_cache_behind(&one, &known),
+            changes::is_cache_behind(&one, &nothing),
         );
         assert_eq!(found, (behind_known, behind_nothing), "{condition:?}");
         let labelled = [wanted(condition, Some("me"))];
-        assert!(!changes::is_behind(&labelled, &nothing), "{condition:?}");
+        assert!(
+            !changes::is_cache_behind(&labelled, &nothing),
+            "{condition:?}"
+        );
     }
     for (condition, if_there, if_gone) in [
         (Condition::None, true, true),

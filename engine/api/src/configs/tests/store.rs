@@ -67,8 +67,8 @@ impl Memory {
             let mut now = publisher.borrow().configs.clone();
             while let Some(request) = asked.recv().await {
                 match (request, error_of(mode)) {
-                    (Request::Read(answer), None) => drop(answer.send(Ok(now.clone()))),
-                    (Request::Read(answer), Some(error)) => drop(answer.send(Err(error))),
+                    (Request::Read(reply), None) => drop(reply.send(Ok(now.clone()))),
+                    (Request::Read(reply), Some(error)) => drop(reply.send(Err(error))),
                     (Request::Apply { answer, .. }, Some(error)) => drop(answer.send(Err(error))),
                     (Request::Apply { changes, answer }, None) => {
                         let first = others.lock().unwrap().pop_front().unwrap_or_default();

@@ -28,8 +28,8 @@ fn search(
     own: &[u8],
     sent: &[CertificateDer<'_>],
 ) -> (Option<Refusal>, usize) {
-    let roots = Trusted::new(trusted.into_iter().cloned().map(Some).collect());
-    let mut search = Search::new(&roots, NOW_S);
+    let roots = TrustAnchors::new(trusted.into_iter().cloned().map(Some).collect());
+    let mut search = ChainSearch::new(&roots, NOW_S);
     let own = Certificate::read(own).expect("it is well-formed");
     (search.verify(&own, sent).err(), search.signatures)
 }

@@ -14,7 +14,7 @@ fn redirect(status: &str, location: &str) -> Vec<u8> {
 
 fn redirects_are_followed<D: Loopback>() {
     let target = Server::new(|listener| {
-        let requests = answer(&listener, &[ok("", b"a 1\n")]);
+        let requests = respond(&listener, &[ok("", b"a 1\n")]);
         assert!(requests[0].starts_with("GET /c?d=e HTTP/1.1\r\n"));
     });
     let to_name = format!("http://localhost:{}/c?d=e", target.address.port());
@@ -23,7 +23,7 @@ fn redirects_are_followed<D: Loopback>() {
             redirect("301 Moved Permanently", "/b"),
             redirect("307 Temporary Redirect", &to_name),
         ];
-        let requests = answer(&listener, &responses);
+        let requests = respond(&listener, &responses);
         assert!(requests[1].starts_with("GET /b HTTP/1.1\r\n"));
     });
     let mut client = Client::<D>::new();

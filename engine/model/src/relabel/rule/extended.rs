@@ -10,7 +10,7 @@ use crate::expression;
 use crate::labels::{LabelsBuilder, Value};
 use crate::names::{Validation, not_legacy};
 use crate::relabel::extension::{Extension, ExtraAction};
-use crate::relabel::limit::{Excess, Room, label_size};
+use crate::relabel::limit::{LimitExceeded, RemainingBudget, label_size};
 use crate::relabel::template::Template;
 use crate::relabel::{Verdict, graphite};
 use std::sync::Arc;
@@ -19,8 +19,8 @@ use xxhash_rust::xxh64::xxh64;
 const METRIC_NAME: &str = "__name__";
 
 impl ExtraAction {
-    /// The action of Prometheus that stands for it in a [`RuleConfig`].
-    pub fn nearest(self) -> Action {
+    /// The Prometheus action that represents this one in a [`RuleConfig`].
+    pub fn closest_prometheus_action(self) -> Action {
         match self {
             Self::KeepMetrics => Action::Keep,
             Self::DropMetrics => Action::Drop,
@@ -40,7 +40,7 @@ impl Extension {
 }
 
 impl Rule {
-    /// Like [`Rule::new`], for any rule.
+    /// Like [`Rule::new`], but the rule may use vmagent's extensions.
     pub(in crate::relabel) fn extended(
         config: RuleConfig,
         extension: Extension,
@@ -76,7 +76,10 @@ impl Rule {
         };
         let is_referred_to = || references(&self.config.replacement).any(|part| part.1 == name);
         of_action
-            || extension.condition.iter().any(|one| one.reads(name))
+            || extension
+                .condition
+                .iter()
+                .any(|selector| selector.reads(name))
             || (self.has_references(extension) && is_referred_to())
     }
 
@@ -84,12 +87,14 @@ impl Rule {
         &self,
         extension: &Extension,
         labels: &mut LabelsBuilder,
-        room: &mut Room,
-    ) -> Result<Verdict, Excess> {
+        allowance: &mut RemainingBudget,
+    ) -> Result<Verdict, LimitExceeded> {
         use ExtraAction::*;
         let config = &self.config;
         let mut condition = extension.condition.iter();
-        if condition.len() > 0 && !condition.any(|one| one.matches(|name| labels.text(name))) {
+        if condition.len() > 0
+            && !condition.any(|selector| selector.matches(|name| labels.text(name)))
+        {
             return Ok(keep_if(config.action != Action::Keep));
         }
         let filter = |holds: bool| {
@@ -103,91 +108,108 @@ impl Rule {
             }
             Some(KeepIfEqual | DropIfEqual) => {
                 for name in names {
-                    room.spend(labels.text(name).len())?;
+                    allowance.spend(labels.text(name).len())?;
                 }
                 let mut pairs = names.windows(2);
                 return filter(pairs.all(|two| labels.text(&two[0]) == labels.text(&two[1])));
             }
             Some(KeepIfContains | DropIfContains) => {
                 let whole = labels.text(&config.target_label);
-                names.iter().try_for_each(|_| room.spend(whole.len()))?;
+                names
+                    .iter()
+                    .try_for_each(|_| allowance.spend(whole.len()))?;
                 return filter(names.iter().all(|name| whole.contains(labels.text(name))));
             }
             Some(ReplaceAll) => {
-                let source = self.source(labels, room)?;
-                let replaced = self.replace_all(&source, room)?;
+                let source = self.source(labels, allowance)?;
+                let replaced = self.replace_all(&source, allowance)?;
                 if replaced != source {
-                    set(labels, &config.target_label, replaced, room)?;
+                    set(labels, &config.target_label, replaced, allowance)?;
                 }
             }
-            Some(LabelMapAll) => self.rename(labels, room)?,
-            Some(Graphite) => apply_graphite(extension, labels, room)?,
+            Some(LabelMapAll) => self.rename(labels, allowance)?,
+            Some(Graphite) => apply_graphite(extension, labels, allowance)?,
             None if extension.is_vmagent && config.action == Action::HashMod => {
-                let hash = xxh64(self.source(labels, room)?.as_bytes(), 0);
+                let hash = xxh64(self.source(labels, allowance)?.as_bytes(), 0);
                 let bucket = hash % config.modulus.max(1);
-                set(labels, &config.target_label, bucket.to_string(), room)?;
+                set(labels, &config.target_label, bucket.to_string(), allowance)?;
             }
-            None if self.has_references(extension) => self.replace_filled(labels, room)?,
-            None => return self.apply_action(labels, room),
+            None if self.has_references(extension) => {
+                self.replace_with_references(labels, allowance)?
+            }
+            None => return self.apply_action(labels, allowance),
         }
         Ok(Verdict::Keep)
     }
 
     /// Whether `replacement` refers to labels by `{{name}}`.
     fn has_references(&self, extension: &Extension) -> bool {
-        extension.is_vmagent && may_refer(&self.config, extension)
+        extension.is_vmagent && may_have_references(&self.config, extension)
     }
 
-    /// Applies `replace`, with labels filled in before groups are.
-    fn replace_filled(&self, labels: &mut LabelsBuilder, room: &mut Room) -> Result<(), Excess> {
+    /// Applies `replace`, expanding `{{name}}` references to labels before capture groups.
+    fn replace_with_references(
+        &self,
+        labels: &mut LabelsBuilder,
+        allowance: &mut RemainingBudget,
+    ) -> Result<(), LimitExceeded> {
         let config = &self.config;
         let parts = references(&config.replacement);
-        let filled = room.join(parts.flat_map(|(text, name)| [text, labels.text(name)]))?;
-        // Only such a rule leaves a `$` in a label's value alone.
+        let filled = allowance.join(parts.flat_map(|(text, name)| [text, labels.text(name)]))?;
+        // Only a rule that vmagent treats as constant leaves a `$` in a label's value unexpanded.
         let is_constant = matches!(self.matcher, Matcher::Everything)
             && !config.replacement.contains('$')
             && !config.target_label.contains('$');
         if is_constant && filled != DEFAULT_REPLACEMENT {
-            return set(labels, &config.target_label, filled, room);
+            return set(labels, &config.target_label, filled, allowance);
         }
         let replacement = Template::new(&filled, self.matcher.group_names());
-        self.replace(&self.source(labels, room)?, &replacement, labels, room)
+        self.replace(
+            &self.source(labels, allowance)?,
+            &replacement,
+            labels,
+            allowance,
+        )
     }
 
     /// Applies `labelmap_all`.
-    fn rename(&self, labels: &mut LabelsBuilder, room: &mut Room) -> Result<(), Excess> {
+    fn rename(
+        &self,
+        labels: &mut LabelsBuilder,
+        allowance: &mut RemainingBudget,
+    ) -> Result<(), LimitExceeded> {
         let mut renamed: Vec<(String, Value)> = Vec::new();
         let mut bytes = 0;
         for (name, value) in labels.iter().filter(|(name, _)| self.matches(name)) {
-            let name = self.replace_all(name, room)?;
+            let name = self.replace_all(name, allowance)?;
             let size = label_size(&name, value);
             bytes += size;
-            room.spend(size)?;
-            room.check_bytes(bytes)?;
-            room.check_count(renamed.len() + 1)?;
+            allowance.spend(size)?;
+            allowance.check_bytes(bytes)?;
+            allowance.check_count(renamed.len() + 1)?;
             renamed.push((name, value.clone()));
         }
         labels.retain(|name| !self.matches(name));
         for (name, value) in renamed.into_iter().filter(|(name, _)| !name.is_empty()) {
             labels.set(&name, value);
         }
-        room.added(labels, bytes)
+        allowance.account_added(labels, bytes)
     }
 }
 
 fn apply_graphite(
     extension: &Extension,
     labels: &mut LabelsBuilder,
-    room: &mut Room,
-) -> Result<(), Excess> {
-    let metric = room.join([labels.text(METRIC_NAME)].into_iter())?;
+    allowance: &mut RemainingBudget,
+) -> Result<(), LimitExceeded> {
+    let metric = allowance.join([labels.text(METRIC_NAME)].into_iter())?;
     let Some(captures) = graphite::captures(&extension.pattern, &metric) else {
         return Ok(());
     };
     for (name, template) in &extension.labels {
-        let value = room.join(graphite::expand(template, &captures).into_iter())?;
-        set(labels, name, value, room)?;
-        room.check_count(labels.len())?;
+        let value = allowance.join(graphite::expand(template, &captures).into_iter())?;
+        set(labels, name, value, allowance)?;
+        allowance.check_count(labels.len())?;
     }
     Ok(())
 }
@@ -205,7 +227,7 @@ fn is_default(regex: &str) -> bool {
     ["(.*)", ".*", "(?:.*)", "(?s:.*)", "(?s).*", "(?s)(.*)"].contains(&bare)
 }
 
-fn may_refer(config: &RuleConfig, extension: &Extension) -> bool {
+fn may_have_references(config: &RuleConfig, extension: &Extension) -> bool {
     let is_replace = extension.action.is_none() && config.action == Action::Replace;
     is_replace && config.replacement.contains("{{")
 }
@@ -274,7 +296,7 @@ fn validate(config: &RuleConfig, ext: &Extension, validation: Validation) -> Res
             let compares = matches!(config.action, Action::KeepEqual | Action::DropEqual);
             refuses(compares && has_regex, "regex")?;
         }
-        None if may_refer(config, ext) => {
+        None if may_have_references(config, ext) => {
             return Err("`{{label}}` in `replacement` needs `dialect: vmagent`".to_owned());
         }
         None => config.validate()?,

@@ -112,7 +112,7 @@ proptest! {
 
     /// No expression makes the translation or compilation panic.
     #[test]
-    fn any_expression_is_answered(regex in r"[ab().*+?{}0-9,\[\]^$|\\QEdDwWsSbBpPxzA:<>iUms&~-]{0,16}") {
+    fn any_expression_is_responded(regex in r"[ab().*+?{}0-9,\[\]^$|\\QEdDwWsSbBpPxzA:<>iUms&~-]{0,16}") {
         let _ = Rules::new(vec![replace("a", &regex, "t", "$1")]);
     }
 }

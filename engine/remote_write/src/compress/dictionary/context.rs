@@ -2,14 +2,15 @@
 //! repeats the others.
 
 use super::index::find_list;
-use super::parse::{LABEL, LabelLists, Place, SeriesId};
+use super::parse::{FIRST_LABEL_SYMBOL, LabelLists, LabelPosition, SeriesId};
 use std::ops::Range;
 
 /// Symbols from here on separate the series. Each is unique, so that no match leaves its series.
 const SEPARATOR: u32 = 1 << 31;
-/// A context with more symbols is replaced, and so is one that lacks more series.
+/// A context is replaced if it has more symbols than this, or is more than `MISSING_MAX` series
+/// behind.
 const SYMBOLS_MAX: usize = 64 << 10;
-const LACKING_MAX: usize = 128;
+const MISSING_MAX: usize = 128;
 /// The bytes assumed for a target label, and for a sample with its series' header.
 const LABEL_LEN: u32 = 24;
 const SAMPLE_LEN: u32 = 21;
@@ -23,17 +24,17 @@ const REPEATS_MAX: usize = 512;
 
 /// Where a symbol is.
 #[derive(Debug, Clone, Copy, Default)]
-pub(super) struct Position {
+pub(super) struct SymbolPosition {
     /// The index of its series in the context.
     pub(super) series: u32,
-    pub(super) place: Place,
+    pub(super) place: LabelPosition,
     /// Its offset in a body with target labels of the assumed length.
     offset: u32,
     /// The previous position with the same hash, or 0.
-    link: u32,
+    previous_with_hash: u32,
 }
 
-impl Position {
+impl SymbolPosition {
     /// The position after this many more bytes of text.
     fn after(mut self, len: u16) -> Self {
         self.place.text += len;
@@ -58,11 +59,11 @@ pub(super) struct Series {
 }
 
 #[derive(Debug)]
-pub(super) struct Context {
+pub(super) struct ParseContext {
     pub(super) symbols: Vec<u32>,
-    pub(super) positions: Vec<Position>,
+    pub(super) positions: Vec<SymbolPosition>,
     pub(super) series: Vec<Series>,
-    /// The repeat offsets after each of the latest pair of parses.
+    /// zstd's repeat offsets after each of the two latest parses.
     pub(super) offsets: [[u32; 3]; 2],
     /// The index in the scrape of the first series.
     first: usize,
@@ -70,12 +71,12 @@ pub(super) struct Context {
     heads: Vec<u32>,
 }
 
-impl Context {
+impl ParseContext {
     /// An empty context that begins at this index in the scrape.
     pub(super) fn new(first: usize) -> Self {
         Self {
             symbols: vec![u32::MAX],
-            positions: vec![Position::default()],
+            positions: vec![SymbolPosition::default()],
             series: Vec::new(),
             offsets: [[0; 3]; 2],
             first,
@@ -88,24 +89,27 @@ impl Context {
         self.first + self.series.len()
     }
 
-    /// Whether it pays to add the series up to this index, rather than to begin anew.
+    /// Whether it pays to add the series up to this index, rather than to start a new context.
     pub(super) fn can_catch_up(&self, end: usize) -> bool {
-        self.symbols.len() < SYMBOLS_MAX && (self.end()..self.end() + LACKING_MAX).contains(&end)
+        self.symbols.len() < SYMBOLS_MAX && (self.end()..self.end() + MISSING_MAX).contains(&end)
     }
 
     /// Appends a series.
     pub(super) fn add(&mut self, id: SeriesId, symbols: &[u16], lists: &LabelLists, value: u64) {
-        let (start, series) = (self.symbols.len(), self.series.len() as u32);
-        let mut at = Position {
+        let start = self.symbols.len();
+        let series = self.series.len() as u32;
+        let mut at = SymbolPosition {
             series,
             offset: self.positions[start - 1].offset + SAMPLE_LEN,
-            ..Position::default()
+            ..SymbolPosition::default()
         };
-        for part in symbols.split_inclusive(|symbol| *symbol >= LABEL) {
+        for part in symbols.split_inclusive(|symbol| *symbol >= FIRST_LABEL_SYMBOL) {
             let start = at;
             self.positions
                 .extend((0..part.len() as u16).map(move |len| start.after(len)));
-            let label = part.last().and_then(|symbol| symbol.checked_sub(LABEL));
+            let label = part
+                .last()
+                .and_then(|symbol| symbol.checked_sub(FIRST_LABEL_SYMBOL));
             at = at.after(part.len() as u16 - u16::from(label.is_some()));
             if let Some(label) = label {
                 let list = find_list(lists, at.place.list, label);
@@ -119,7 +123,7 @@ impl Context {
         for (at, next) in (start..).zip(self.symbols[start..start + symbols.len()].windows(3)) {
             let hash = (next[0] ^ next[1] << 10 ^ next[2] << 20).wrapping_mul(0x9e37_79b1);
             let head = &mut self.heads[(hash >> (32 - HASH_LOG)) as usize];
-            self.positions[at].link = std::mem::replace(head, at as u32);
+            self.positions[at].previous_with_hash = std::mem::replace(head, at as u32);
         }
         let symbols = start..start + symbols.len();
         self.series.push(Series { id, symbols, value });
@@ -136,8 +140,8 @@ impl Context {
             return Vec::new();
         };
         let symbols = &self.symbols[..];
-        let mut repeats = Repeats {
-            of: self,
+        let mut repeats = RepeatFinder {
+            context: self,
             found: Vec::with_capacity(own.symbols.len()),
             latest: [[0; 3]; LATEST_LEN],
         };
@@ -145,11 +149,11 @@ impl Context {
             repeats.pair(own.symbols.start, previous.symbols.start);
             repeats.pair(own.symbols.end - 1, previous.symbols.end - 1);
         }
-        // A target label cannot be a literal, so these go first.
+        // A target label cannot be a literal, so matches for target labels are found first.
         for at in own
             .symbols
             .clone()
-            .filter(|at| symbols[*at] >= LABEL.into())
+            .filter(|at| symbols[*at] >= FIRST_LABEL_SYMBOL.into())
         {
             let before = &symbols[..own.symbols.start];
             if let Some(source) = before.iter().rposition(|symbol| *symbol == symbols[at]) {
@@ -157,7 +161,9 @@ impl Context {
             }
         }
         for at in own.symbols.clone() {
-            let next = |at: &usize| Some(self.positions[*at].link as usize).filter(|at| *at > 0);
+            let next = |at: &usize| {
+                Some(self.positions[*at].previous_with_hash as usize).filter(|at| *at > 0)
+            };
             let sources = std::iter::successors(next(&at), next);
             sources
                 .take(CANDIDATES_MAX)
@@ -171,26 +177,27 @@ impl Context {
 const LATEST_LEN: usize = 128;
 
 /// Collects the repeats of one series.
-struct Repeats<'a> {
-    of: &'a Context,
+struct RepeatFinder<'a> {
+    context: &'a ParseContext,
     found: Vec<Repeat>,
-    /// For each `back` modulo their number, the latest repeat as `[back, start, end]`.
+    /// The latest repeat as `[back, start, end]`, indexed by `back % LATEST_LEN`.
     latest: [[u32; 3]; LATEST_LEN],
 }
 
-impl Repeats<'_> {
+impl RepeatFinder<'_> {
     /// Adds the repeat in which `at` copies from `source`. Most have been found already.
     #[inline(always)]
     fn pair(&mut self, at: usize, source: usize) {
         let [back, start, end] = self.latest[(at - source) % LATEST_LEN];
         let is_known = back as usize == at - source && (start..end).contains(&(at as u32));
-        if !is_known && self.of.symbols[at] == self.of.symbols[source] {
+        if !is_known && self.context.symbols[at] == self.context.symbols[source] {
             self.add(at, source);
         }
     }
 
     fn add(&mut self, at: usize, source: usize) {
-        let (symbols, back) = (&self.of.symbols[..], at - source);
+        let symbols = &self.context.symbols[..];
+        let back = at - source;
         let before = symbols[..at]
             .iter()
             .rev()
@@ -199,7 +206,7 @@ impl Repeats<'_> {
         let start = at - before.take_while(|(a, b)| a == b).count();
         let end = at + after.take_while(|(a, b)| a == b).count();
         self.latest[back % LATEST_LEN] = [back as u32, start as u32, end as u32];
-        if self.of.len(start, end) >= MATCH_LEN_MIN && self.found.len() < REPEATS_MAX {
+        if self.context.len(start, end) >= MATCH_LEN_MIN && self.found.len() < REPEATS_MAX {
             self.found.push(Repeat { start, end, back });
         }
     }

@@ -1,9 +1,9 @@
 //! Numbers the series that several targets expose, and remembers the numbers of each block.
 //!
-//! Series are compared by content, because blocks differ as soon as a host lacks one device. A
-//! series that only one target has gets no number, so such targets cost next to no memory here.
+//! Series are compared by content, because blocks differ as soon as two hosts differ in one device.
+//! A series that only one target has gets no number, so such targets cost next to no memory here.
 
-use super::parse::{LABEL, LabelLists, SERIES_SYMBOLS_MAX, SeriesId, UNKNOWN};
+use super::parse::{FIRST_LABEL_SYMBOL, LabelLists, SERIES_SYMBOLS_MAX, SeriesId, UNKNOWN};
 use super::texts::{Text, Texts};
 use crate::encode::labels::segments;
 use ahash::AHashMap;
@@ -12,20 +12,20 @@ use ringscrape_wal::definition::{Block, BlockLabels};
 use std::ops::Range;
 use std::sync::{Arc, Weak};
 
-/// In place of a number: write relabelling has dropped the series.
+/// The pseudo number of a series that write relabelling has dropped.
 pub(super) const DROPPED: SeriesId = SeriesId::MAX;
 const SERIES_MAX: usize = 32 << 10;
 const TEXT_BYTES_MAX: usize = 3 << 20;
-/// So many bits of `KnownBlock::targets` make a block common, which takes about 13 targets. For
-/// fewer, a recording for each takes less memory.
+/// A block is *common* once this many bits of `KnownBlock::targets` are set, which takes about 13
+/// targets. With fewer targets, a recording for each takes less memory.
 const COMMON_BITS: u32 = 12;
 
-/// What is known of a block of which some series have numbers.
+/// The label sizes of a block of which some series are in the dictionary.
 #[derive(Debug, Clone, Copy)]
-pub(in crate::compress) struct Known {
+pub(in crate::compress) struct BlockSizes {
     /// The bytes of the block's own labels.
     pub(in crate::compress) text_bytes: u32,
-    /// The number of target labels among them.
+    /// The number of target label placeholders in the block.
     pub(in crate::compress) holes: u32,
 }
 
@@ -34,14 +34,14 @@ struct KnownBlock {
     /// Keeps the address, which is the key, from being reused.
     block: Weak<Block>,
     /// `None` if no series has a number.
-    ids: Option<(Box<[SeriesId]>, Known)>,
+    ids: Option<(Box<[SeriesId]>, BlockSizes)>,
     /// A bit for each target that has the block, chosen by its key.
     targets: u64,
-    /// Whether the dictionary had no room for most of the series.
-    is_refused: bool,
+    /// Whether the dictionary had no space for most of the series.
+    is_over_capacity: bool,
     uses: u32,
-    /// The use at which the series are looked up again, because some had no number.
-    again_at: u32,
+    /// The value of `uses` at which the series are looked up again, because some had no number.
+    next_lookup_at: u32,
 }
 
 #[derive(Debug)]
@@ -94,12 +94,12 @@ impl Index {
         self.texts.shrink();
         self.blocks
             .retain(|_, known| known.block.strong_count() > 0);
-        let room = 2 * self.blocks.len();
-        self.blocks.shrink_to(room);
+        let capacity = 2 * self.blocks.len();
+        self.blocks.shrink_to(capacity);
         self.ids_bytes = self.blocks.values().map(KnownBlock::ids_bytes).sum();
     }
 
-    /// Counts anew the targets of the blocks that are not common.
+    /// Resets the target counts of the blocks that are not common.
     pub(super) fn forget_targets(&mut self) {
         let rare = self.blocks.values_mut().filter(|known| !known.is_common());
         rare.for_each(|known| known.targets = 0);
@@ -115,15 +115,15 @@ impl Index {
         };
         if known.targets & bit == 0 {
             // With a second target, the series that have no number may get one.
-            if known.targets.is_power_of_two() && known.again_at != 0 {
-                known.again_at = known.uses.wrapping_add(1);
+            if known.targets.is_power_of_two() && known.next_lookup_at != 0 {
+                known.next_lookup_at = known.uses.wrapping_add(1);
             }
             known.targets |= bit;
         }
         if let Some(id) = known.ids.as_ref().and_then(|ids| ids.0.get(first)) {
             prefetch(id);
         }
-        known.is_common() && !known.is_refused
+        known.is_common() && !known.is_over_capacity
     }
 
     #[cold]
@@ -138,9 +138,9 @@ impl Index {
             block: Arc::downgrade(block),
             ids: None,
             targets,
-            is_refused: false,
+            is_over_capacity: false,
             uses: 0,
-            again_at: 1,
+            next_lookup_at: 1,
         };
         self.blocks.insert(address_of(block), known);
     }
@@ -152,12 +152,12 @@ impl Index {
         block: &Arc<Block>,
         entries: Range<u32>,
         out: &mut Vec<SeriesId>,
-    ) -> Option<Known> {
+    ) -> Option<BlockSizes> {
         let mut known = self.blocks.get_mut(&address_of(block))?;
         known.uses = known.uses.wrapping_add(1);
-        if known.uses == known.again_at {
+        if known.uses == known.next_lookup_at {
             let is_shared = known.targets.count_ones() > 1;
-            known = self.number(block, is_shared)?;
+            known = self.number_series(block, is_shared)?;
         }
         let (ids, known) = known.ids.as_ref()?;
         out.extend_from_slice(ids.get(entries.start as usize..entries.end as usize)?);
@@ -166,7 +166,7 @@ impl Index {
 
     /// Looks up each series of a block.
     #[cold]
-    fn number(&mut self, block: &Arc<Block>, is_shared: bool) -> Option<&mut KnownBlock> {
+    fn number_series(&mut self, block: &Arc<Block>, is_shared: bool) -> Option<&mut KnownBlock> {
         let labels = block.labels.get_for(block.labels.count());
         let mut text = Text::default();
         let entries = 0..labels.entries.len() as u32;
@@ -174,17 +174,18 @@ impl Index {
         let ids: Box<[SeriesId]> = ids.map(|id| id.unwrap_or(UNKNOWN)).collect();
         let unknown = ids.iter().filter(|id| **id == UNKNOWN).count();
         let has_any = ids.iter().any(|id| ![UNKNOWN, DROPPED].contains(id));
-        let sizes = Known {
+        let sizes = BlockSizes {
             text_bytes: labels.bytes.len() as u32,
             holes: labels.holes.len() as u32,
         };
         let known = self.blocks.get_mut(&address_of(block))?;
         self.ids_bytes -= known.ids_bytes();
-        known.is_refused = is_shared && 2 * unknown > ids.len();
+        known.is_over_capacity = is_shared && 2 * unknown > ids.len();
         known.ids = (unknown == 0 || has_any).then_some((ids, sizes));
-        known.again_at = match unknown == 0 || is_shared {
+        known.next_lookup_at = match unknown == 0 || is_shared {
             true => 0,
-            // A target's own series rarely turn out to be common.
+            // A single target's series rarely turn out to be common, so look them up less and less
+            // often.
             false => known.uses.wrapping_mul(known.uses).wrapping_add(1),
         };
         self.ids_bytes += known.ids_bytes();
@@ -208,13 +209,13 @@ impl Index {
         for (range, label) in segments(bytes, holes) {
             text.push_bytes(labels.bytes.get(range)?);
             if let Some(label) = label {
-                text.push(label.checked_add(LABEL)?);
+                text.push(label.checked_add(FIRST_LABEL_SYMBOL)?);
             }
         }
         let hash = self.by_hash.hasher().hash_one(&text);
         let [short @ .., _, _] = hash.to_le_bytes();
         if let Some(id) = self.by_hash.get(&short) {
-            return self.texts.is(*id, text).then_some(*id);
+            return self.texts.has_text(*id, text).then_some(*id);
         }
         let is_full = self.len() >= SERIES_MAX || self.texts.stored_bytes() >= TEXT_BYTES_MAX;
         if is_full || !is_shared {
@@ -276,7 +277,8 @@ mod tests {
     fn the_second_target_numbers_a_page_however_many_runs_the_first_had() {
         let block = page(4_000);
         for runs in [1, 2, 7, 30] {
-            let (mut index, mut ids) = (Index::default(), Vec::new());
+            let mut index = Index::default();
+            let mut ids = Vec::new();
             for run in 0..runs {
                 index.note_target(&block, run as usize, 1);
                 index.look_up(&block, run..run + 1, &mut ids);
@@ -291,7 +293,8 @@ mod tests {
 
     #[test]
     fn a_few_targets_that_are_replaced_again_and_again_make_no_block_common() {
-        let (block, mut index) = (page(10), Index::default());
+        let block = page(10);
+        let mut index = Index::default();
         for key in 0..100 {
             assert!(!index.note_target(&block, 0, key));
             if key % 10 == 0 {

@@ -3,7 +3,8 @@
 //!
 //! Such a split is a *parse*. It is found once and serves all targets and scrapes. Its matches copy
 //! from other series of the same scrape, or from the same series in an earlier scrape. A body may
-//! lack those, so a series has several parses. The first whose sources are all there is used.
+//! not contain those sources, so a series has several parses. The first whose sources are all
+//! present is used.
 //!
 //! `index` numbers the series of blocks that targets share, and `texts` keeps their labels.
 //! `context` finds repeats and `parser` chooses among them. `replay` keeps track of a body,
@@ -18,12 +19,12 @@ mod replay;
 mod series;
 mod texts;
 
-pub(super) use index::Known;
+pub(super) use index::BlockSizes;
 pub(super) use parse::SeriesId;
 
 use super::sink::Sink;
 use crate::encode::TargetLabels;
-use context::Context;
+use context::ParseContext;
 use index::{DROPPED, Index};
 use parse::{Parses, UNKNOWN};
 use replay::Replay;
@@ -48,8 +49,8 @@ pub(super) struct Dictionary {
     index: Index,
     parses: Parses,
     replay: Replay,
-    /// The series of the current scrape, if one has had to be parsed.
-    context: Option<Box<Context>>,
+    /// The series of the current scrape, if any of them has needed parsing.
+    context: Option<Box<ParseContext>>,
     /// A buffer for the symbols of one series.
     symbols: Vec<u16>,
     credit: usize,
@@ -80,7 +81,8 @@ impl Dictionary {
     /// Starts a new body. The previous one had this many series.
     pub(super) fn start_request(&mut self, series: usize) {
         self.credit = (self.credit + series).min(CREDIT_AT_START);
-        (self.parsed_for_request, self.context) = (0, None);
+        self.parsed_for_request = 0;
+        self.context = None;
         self.replay.start_request();
     }
 
@@ -126,20 +128,21 @@ impl Dictionary {
         self.index.note_target(block, first, key)
     }
 
-    /// Appends the numbers of these series of a noted block to `out`. Returns `None` instead if
-    /// none of the block's series is in the dictionary, or it lacks some of `entries`.
+    /// Appends to `out` the numbers of these series of a block that `note_target` has seen. Returns
+    /// `None` instead if none of the block's series is in the dictionary, or `entries` is out of
+    /// range.
     #[inline]
     pub(super) fn look_up(
         &mut self,
         block: &Arc<Block>,
         entries: Range<u32>,
         out: &mut Vec<SeriesId>,
-    ) -> Option<Known> {
+    ) -> Option<BlockSizes> {
         self.index.look_up(block, entries, out)
     }
 
     /// How many of these series, from the first on, are not in the dictionary.
-    pub(super) fn unknown(ids: &[SeriesId]) -> usize {
+    pub(super) fn count_unknown(ids: &[SeriesId]) -> usize {
         ids.iter().take_while(|id| **id == UNKNOWN).count()
     }
 
@@ -152,28 +155,33 @@ impl Dictionary {
         values: &[f64],
         target: &TargetLabels,
     ) -> (usize, usize) {
-        let (mut done, mut dropped) = (0, 0);
+        let mut done = 0;
+        let mut dropped = 0;
         loop {
-            let rest = (&ids[done..], &values[done..]);
-            done += self.replay.write(sink, &self.parses, rest);
+            done += self
+                .replay
+                .write(sink, &self.parses, &ids[done..], &values[done..]);
             let id = match ids.get(done) {
                 None | Some(&UNKNOWN) => return (done, dropped),
                 Some(&DROPPED) => {
-                    (done, dropped) = (done + 1, dropped + 1);
+                    done += 1;
+                    dropped += 1;
                     continue;
                 }
                 Some(id) => *id,
             };
-            // Do not read the symbols in vain.
+            // Do not read the symbols if nothing can be done with them.
             if self.replay.has_all_sources() && !self.may_parse(id) {
                 return (done, dropped);
             }
-            let (symbols, value) = (self.index.symbols(id, &mut self.symbols), values[done]);
+            let symbols = self.index.symbols(id, &mut self.symbols);
+            let value = values[done];
             let Some(labels_len) = Replay::labels_len(symbols, target, sink) else {
                 return (done, dropped);
             };
             if !self.replay.has_sources(symbols) {
-                (self.replay).write_literally(sink, (id, value), (symbols, labels_len), target);
+                self.replay
+                    .write_literally(sink, id, value, symbols, labels_len, target);
                 done += 1;
             } else if !self.add_parse(id, value, S::FAR_BITS) {
                 return (done, dropped);
@@ -196,7 +204,7 @@ impl Dictionary {
     fn may_parse(&self, id: SeriesId) -> bool {
         self.credit >= PARSE_COST
             && self.parsed_for_request < PARSES_PER_REQUEST
-            && self.parses.has_room(id)
+            && self.parses.has_capacity(id)
     }
 
     /// Parses a series against those before it in the scrape. Returns whether it got a parse.
@@ -208,10 +216,12 @@ impl Dictionary {
         self.credit -= PARSE_COST;
         self.parsed_for_request += 1;
         let before = self.replay.scrape_so_far();
-        let is_stale = |context: &mut Box<Context>| !context.can_catch_up(before.len());
+        let is_stale = |context: &mut Box<ParseContext>| !context.can_catch_up(before.len());
         self.context.take_if(is_stale);
         let first = before.len().saturating_sub(CONTEXT_SERIES);
-        let context = (self.context).get_or_insert_with(|| Box::new(Context::new(first)));
+        let context = self
+            .context
+            .get_or_insert_with(|| Box::new(ParseContext::new(first)));
         let lists = self.index.label_lists();
         for id in &before[context.end()..] {
             let symbols = self.index.symbols(*id, &mut self.symbols);

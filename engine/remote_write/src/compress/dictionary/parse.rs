@@ -4,7 +4,7 @@
 //! place by its series, the bytes of the series' own labels before it, and the target labels before
 //! it.
 
-use crate::compress::sink::PART_LEN;
+use crate::compress::sink::WIDE_COPY_LEN;
 use ringscrape_base::prefetch::prefetch;
 
 /// The number of a series in the dictionary.
@@ -12,10 +12,10 @@ pub(in crate::compress) type SeriesId = u16;
 /// No series: one that is not in the dictionary.
 pub(super) const UNKNOWN: SeriesId = 0;
 /// As the source of a step: the series that is being written.
-pub(super) const ITSELF: SeriesId = UNKNOWN;
-/// A symbol below this is a byte. From here on they stand for the target's labels, one for each.
-pub(super) const LABEL: u16 = 1 << 8;
-/// A longer series gets no number.
+pub(super) const SAME_SERIES: SeriesId = UNKNOWN;
+/// A symbol below this is a byte. Symbols from here on each stand for one of the target's labels.
+pub(super) const FIRST_LABEL_SYMBOL: u16 = 1 << 8;
+/// A series with more symbols than this is not added to the dictionary.
 pub(super) const SERIES_SYMBOLS_MAX: usize = 2 << 10;
 /// The most `LabelLists`.
 pub(super) const LISTS_MAX: usize = 1 << u8::BITS;
@@ -29,7 +29,7 @@ pub(super) type LabelLists = [(u8, u16)];
 
 /// A position in a series' encoded labels.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
-pub(super) struct Place {
+pub(super) struct LabelPosition {
     /// The number of bytes of the series' own labels before it.
     pub(super) text: u16,
     /// The target labels before it, as an index of the `LabelLists`.
@@ -40,10 +40,10 @@ pub(super) struct Place {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct Step {
     pub(super) literal_len: u16,
-    /// The `Place` where the match ends. It begins after the literals.
+    /// The `LabelPosition` where the match ends. It begins after the literals.
     pub(super) text: u16,
     pub(super) list: u8,
-    /// The series that the match copies from, and the `Place` in it where the copy ends.
+    /// The series that the match copies from, and the `LabelPosition` in it where the copy ends.
     pub(super) source: SeriesId,
     pub(super) source_text: u16,
     pub(super) source_list: u8,
@@ -58,7 +58,7 @@ pub(super) struct NewParse {
     /// The literals of the steps, and then those that follow them.
     pub(super) literals: Vec<u8>,
     pub(super) sample_source: SeriesId,
-    pub(super) end: Place,
+    pub(super) end: LabelPosition,
     pub(super) length_source: SeriesId,
 }
 
@@ -141,9 +141,10 @@ impl<'a> Parse<'a> {
 
     /// The end of the labels.
     #[inline(always)]
-    pub(super) fn end(self) -> Place {
-        let (text, list) = (word(self.head, 10), self.head[12]);
-        Place { text, list }
+    pub(super) fn end(self) -> LabelPosition {
+        let text = word(self.head, 10);
+        let list = self.head[12];
+        LabelPosition { text, list }
     }
 
     #[inline(always)]
@@ -171,7 +172,7 @@ fn word<const N: usize>(bytes: &[u8; N], at: usize) -> u16 {
     u16::from_le_bytes([bytes[at], bytes[at + 1]])
 }
 
-/// In place of the offset of a parse.
+/// The offset that stands for no parse.
 const NONE: u32 = u32::MAX;
 /// Parses are sorted again once they have grown by one part in this many.
 const UNSORTED_ONE_IN: usize = 16;
@@ -182,10 +183,10 @@ const PREFETCH_BYTES: usize = 512;
 #[derive(Debug, Default)]
 pub(super) struct Parses {
     /// For each series, the offsets in `bytes` of its oldest pair, or `NONE`.
-    firsts: Vec<[u32; 2]>,
+    first_offsets: Vec<[u32; 2]>,
     /// The number of times that each series has been parsed.
     counts: Vec<u8>,
-    /// All parses, and then `PART_LEN` bytes of padding.
+    /// All parses, and then `WIDE_COPY_LEN` bytes of padding.
     bytes: Vec<u8>,
     /// The length of `bytes` after the latest sorting.
     sorted_len: usize,
@@ -193,12 +194,12 @@ pub(super) struct Parses {
 
 impl Parses {
     pub(super) fn memory_bytes(&self) -> usize {
-        size_of::<[u32; 2]>() * self.firsts.capacity() + self.bytes.capacity()
+        size_of::<[u32; 2]>() * self.first_offsets.capacity() + self.bytes.capacity()
     }
 
-    /// Makes room for the series with numbers below `len`.
+    /// Grows the tables to hold the series with numbers below `len`.
     pub(super) fn grow(&mut self, len: usize) {
-        self.firsts.resize(len, [NONE; 2]);
+        self.first_offsets.resize(len, [NONE; 2]);
         self.counts.resize(len, 0);
     }
 
@@ -206,7 +207,7 @@ impl Parses {
     /// scrape.
     #[inline(always)]
     pub(super) fn first(&self, id: SeriesId, is_repeated: bool) -> Option<Parse<'_>> {
-        let parse = self.at(self.firsts.get(usize::from(id))?[usize::from(is_repeated)])?;
+        let parse = self.at(self.first_offsets.get(usize::from(id))?[usize::from(is_repeated)])?;
         if let Some(ahead) = parse.rest.get(PREFETCH_BYTES) {
             prefetch(ahead);
         }
@@ -224,7 +225,7 @@ impl Parses {
         Some(Parse { head, rest })
     }
 
-    pub(super) fn has_room(&self, id: SeriesId) -> bool {
+    pub(super) fn has_capacity(&self, id: SeriesId) -> bool {
         usize::from(self.counts[usize::from(id)]) < PARSES_PER_SERIES
             && self.bytes.len() < BYTES_MAX
     }
@@ -238,7 +239,7 @@ impl Parses {
             return false;
         };
         for (side, parse) in pair.iter().enumerate() {
-            self.append((id.into(), side), |out| parse.put(out));
+            self.append(id.into(), side, |out| parse.put(out));
         }
         true
     }
@@ -251,33 +252,35 @@ impl Parses {
         }
         let len = self.bytes.len();
         let mut sorted = Self {
-            firsts: vec![[NONE; 2]; self.firsts.len()],
+            first_offsets: vec![[NONE; 2]; self.first_offsets.len()],
             counts: std::mem::take(&mut self.counts),
             bytes: Vec::with_capacity(len + len / UNSORTED_ONE_IN),
             sorted_len: len,
         };
         for side in 0..2 {
-            for (id, pair) in self.firsts.iter().enumerate() {
-                for parse in std::iter::successors(self.at(pair[side]), |own| self.after(*own)) {
-                    sorted.append((id, side), |out| parse.put(out));
+            for (id, pair) in self.first_offsets.iter().enumerate() {
+                for parse in std::iter::successors(self.at(pair[side]), |parse| self.after(*parse))
+                {
+                    sorted.append(id, side, |out| parse.put(out));
                 }
             }
         }
         *self = sorted;
     }
 
-    /// Lets `put` write a parse, as the last of a series on this side of its pairs.
-    fn append(&mut self, (id, side): (usize, usize), put: impl FnOnce(&mut Vec<u8>)) {
-        let offset = self.bytes.len().saturating_sub(PART_LEN) as u32;
+    /// Appends a parse, which `put` writes, to a series' list. `side` is 0 for the series' first
+    /// time in a body, and 1 for later times.
+    fn append(&mut self, id: usize, side: usize, put: impl FnOnce(&mut Vec<u8>)) {
+        let offset = self.bytes.len().saturating_sub(WIDE_COPY_LEN) as u32;
         let next = |offset: &u32| self.at(*offset).map(Parse::next);
-        let offsets = std::iter::successors(Some(self.firsts[id][side]), next);
+        let offsets = std::iter::successors(Some(self.first_offsets[id][side]), next);
         match offsets.filter(|offset| *offset != NONE).last() {
             Some(last) => self.bytes[last as usize..][..4].copy_from_slice(&offset.to_le_bytes()),
-            None => self.firsts[id][side] = offset,
+            None => self.first_offsets[id][side] = offset,
         }
         self.bytes.truncate(offset as usize);
         put(&mut self.bytes);
-        self.bytes.extend([0; PART_LEN]);
+        self.bytes.extend([0; WIDE_COPY_LEN]);
     }
 }
 
@@ -297,19 +300,20 @@ mod tests {
             source_list: seed as u8 ^ 5,
             is_far: n == 1,
         };
-        let (text, list) = (seed ^ 6, seed as u8 ^ 7);
+        let text = seed ^ 6;
+        let list = seed as u8 ^ 7;
         NewParse {
             steps: (0..seed % 5).map(step).collect(),
             literals: (0..seed as u8 % 70).collect(),
             sample_source: seed ^ 8,
-            end: Place { text, list },
+            end: LabelPosition { text, list },
             length_source: seed ^ 9,
         }
     }
 
     fn read(parse: Parse<'_>) -> NewParse {
         let (steps, literals) = parse.parts();
-        assert!(literals.len() >= PART_LEN);
+        assert!(literals.len() >= WIDE_COPY_LEN);
         NewParse {
             steps: steps.collect(),
             literals: literals[..parse.literal_len().into()].to_vec(),
@@ -335,8 +339,8 @@ mod tests {
             for (id, side) in (0..9).flat_map(|id| [(id, 0), (id, 1)]) {
                 let first = parses.first(id, side == 1);
                 let stored = std::iter::successors(first, |parse| parses.after(*parse));
-                let own = added.iter().filter(|one| one.0 == id);
-                prop_assert!(stored.map(read).eq(own.map(|one| new_parse(one.1[side]))));
+                let own = added.iter().filter(|entry| entry.0 == id);
+                prop_assert!(stored.map(read).eq(own.map(|entry| new_parse(entry.1[side]))));
             }
         }
     }

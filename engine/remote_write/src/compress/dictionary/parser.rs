@@ -3,8 +3,8 @@
 //! This is optimal parsing: the cheapest path from a series' first symbol to its last, where each
 //! edge is a literal or a match and costs its estimated bits.
 
-use super::context::{Context, MATCH_LEN_MIN, Repeat};
-use super::parse::{ITSELF, LABEL, NewParse, Step, UNKNOWN};
+use super::context::{MATCH_LEN_MIN, ParseContext, Repeat};
+use super::parse::{FIRST_LABEL_SYMBOL, NewParse, SAME_SERIES, Step, UNKNOWN};
 use std::ops::Range;
 
 /// Estimated bits of a literal, of a sequence with a repeat offset, and of what a new offset costs
@@ -40,7 +40,7 @@ struct Node {
     from: u32,
     /// The repeat offsets here, the latest first.
     offsets: [u32; 3],
-    /// At the end of the series: the index of the series whose sample the last match goes on into.
+    /// At the end of the series: the index of the series whose sample the last match extends into.
     continued: Option<u32>,
 }
 
@@ -69,9 +69,9 @@ struct Source {
 }
 
 /// Parses the last series of `context`, for its first time in a body and for the later times.
-/// `far_bits` is the cost of a match against an earlier scrape. Returns `None` if the context
-/// lacks one of the series' target labels.
-pub(super) fn parse(context: &mut Context, far_bits: u32) -> Option<[NewParse; 2]> {
+/// `far_bits` is the cost of a match against an earlier scrape. Returns `None` if one of the
+/// series' target labels is not in the context.
+pub(super) fn parse(context: &mut ParseContext, far_bits: u32) -> Option<[NewParse; 2]> {
     let parser = Parser::new(context);
     let paths = [
         parser.find_path(context.offsets[0], None),
@@ -87,29 +87,31 @@ pub(super) fn parse(context: &mut Context, far_bits: u32) -> Option<[NewParse; 2
 }
 
 struct Parser<'a> {
-    of: &'a Context,
+    context: &'a ParseContext,
     /// The index of the series, and its symbols.
     series: u32,
-    own: Range<usize>,
+    own_symbols: Range<usize>,
     /// Both are in ascending order.
     stops: Vec<usize>,
     sources: Vec<Source>,
 }
 
 impl<'a> Parser<'a> {
-    fn new(of: &'a Context) -> Self {
+    fn new(of: &'a ParseContext) -> Self {
         let series = of.series.len() as u32 - 1;
         let own = of.series[series as usize].symbols.clone();
         let repeats = of.repeats();
         // Text ends at a target label, and at the separator after the series.
         let symbols = of.symbols[own.start..=own.end].iter();
-        let mut is_stop = Vec::from_iter(symbols.map(|symbol| *symbol >= LABEL.into()));
+        let mut is_stop =
+            Vec::from_iter(symbols.map(|symbol| *symbol >= FIRST_LABEL_SYMBOL.into()));
         is_stop[0] = true;
         for repeat in &repeats {
             is_stop[repeat.start - own.start] = true;
             is_stop[repeat.end - own.start] = true;
         }
-        let (mut stops, mut count) = (vec![0; is_stop.len()], 0);
+        let mut stops = vec![0; is_stop.len()];
+        let mut count = 0;
         let indices = Vec::from_iter((own.start..).zip(&is_stop).map(|(at, is_stop)| {
             let index = count;
             stops[index] = at;
@@ -125,21 +127,22 @@ impl<'a> Parser<'a> {
         };
         let sources = repeats.iter().map(source).collect();
         Self {
-            of,
+            context: of,
             series,
-            own,
+            own_symbols: own,
             stops,
             sources,
         }
     }
 
     fn symbols_of(&self, series: u32) -> &Range<usize> {
-        &self.of.series[series as usize].symbols
+        &self.context.series[series as usize].symbols
     }
 
     /// Returns a node for each stop.
     fn find_path(&self, offsets: [u32; 3], far_bits: Option<u32>) -> Vec<Node> {
-        let (stops, sources) = (&self.stops[..], &self.sources[..]);
+        let stops = &self.stops[..];
+        let sources = &self.sources[..];
         let unreached = Node {
             bits: u32::MAX,
             edge: Edge::Literals,
@@ -149,37 +152,46 @@ impl<'a> Parser<'a> {
         };
         let mut nodes = vec![unreached; stops.len()];
         nodes[0].bits = 0;
-        let (mut ended, mut begun, mut text_end) = (0, 0, 0);
+        let mut ended = 0;
+        let mut begun = 0;
+        let mut text_end = 0;
         for (from, at) in stops[..stops.len() - 1].iter().copied().enumerate() {
             let node = nodes[from];
             // After a literal, only a match that starts here can be better than it was before.
             let is_fresh = node.edge != Edge::Literals || from == 0;
-            ended += (sources[ended..].iter().take_while(|one| one.end <= from)).count();
+            ended += sources[ended..]
+                .iter()
+                .take_while(|source| source.end <= from)
+                .count();
             let first = if is_fresh { ended } else { begun };
-            begun += (sources[begun..].iter().take_while(|one| one.start <= from)).count();
+            begun += sources[begun..]
+                .iter()
+                .take_while(|source| source.start <= from)
+                .count();
             if node.bits == u32::MAX {
                 continue;
             }
             text_end = text_end.max(from);
-            while self.of.symbols[stops[text_end]] < u32::from(LABEL) {
+            while self.context.symbols[stops[text_end]] < u32::from(FIRST_LABEL_SYMBOL) {
                 text_end += 1;
             }
-            let is_short = |end: &&usize| self.of.len(at, **end) < MATCH_LEN_MIN;
+            let is_short = |end: &&usize| self.context.len(at, **end) < MATCH_LEN_MIN;
             let end_min = from + stops[from..].iter().take_while(is_short).count();
             for source in sources[first..begun]
                 .iter()
-                .filter(|one| one.end >= end_min)
+                .filter(|source| source.end >= end_min)
             {
-                let (edge, cost) = (Edge::Near(source.back), node.offset(source.offset));
-                self.follow(&mut nodes, from..source.end, edge, cost);
+                let edge = Edge::Near(source.back);
+                let cost = node.offset(source.offset);
+                self.relax_edge(&mut nodes, from..source.end, edge, cost);
             }
             if let Some(bits) = far_bits.filter(|_| is_fresh && text_end >= end_min) {
                 let offsets = [FAR_OFFSET, node.offsets[0], node.offsets[1]];
-                self.follow(&mut nodes, from..text_end, Edge::Far, (bits, offsets));
+                self.relax_edge(&mut nodes, from..text_end, Edge::Far, (bits, offsets));
             }
             if text_end > from {
                 let cost = (LITERAL_BITS * (stops[from + 1] - at) as u32, node.offsets);
-                self.follow(&mut nodes, from..from + 1, Edge::Literals, cost);
+                self.relax_edge(&mut nodes, from..from + 1, Edge::Literals, cost);
             }
         }
         nodes
@@ -188,7 +200,7 @@ impl<'a> Parser<'a> {
     /// Takes an edge between two stops if it is the cheapest way so far. It costs `bits`, and
     /// leaves these repeat offsets.
     #[inline(always)]
-    fn follow(
+    fn relax_edge(
         &self,
         nodes: &mut [Node],
         stops: Range<usize>,
@@ -219,10 +231,10 @@ impl<'a> Parser<'a> {
 
     /// Adds the cost of the series' length to the bits of its first edge.
     fn with_length(&self, bits: u32, edge: Edge, is_same_offset: bool) -> u32 {
-        let end = |series: u32| self.of.positions[self.symbols_of(series).end].place;
+        let end = |series: u32| self.context.positions[self.symbols_of(series).end].place;
         match (self.length_source(edge), edge) {
             (None, _) => bits + LENGTH_BITS,
-            // With the same offset, the match continues the previous series' last.
+            // With the same offset, the match continues the previous series' last match.
             (Some(source), Edge::Near(_)) if end(source) == end(self.series) => {
                 bits * u32::from(!is_same_offset)
             }
@@ -234,10 +246,11 @@ impl<'a> Parser<'a> {
     fn length_source(&self, edge: Edge) -> Option<u32> {
         let at = match edge {
             Edge::Literals => return None,
-            Edge::Near(back) => self.own.start - back as usize,
-            Edge::Far => self.own.start,
+            Edge::Near(back) => self.own_symbols.start - back as usize,
+            Edge::Far => self.own_symbols.start,
         };
-        Some(self.of.positions[at].series).filter(|series| self.symbols_of(*series).start == at)
+        Some(self.context.positions[at].series)
+            .filter(|series| self.symbols_of(*series).start == at)
     }
 
     /// Adds the cost of the sample to a node at the end of the series. The sample copies from the
@@ -246,7 +259,7 @@ impl<'a> Parser<'a> {
         let Some(previous) = self.series.checked_sub(1) else {
             return node;
         };
-        let value = |of: u32| self.of.series[of as usize].value;
+        let value = |of: u32| self.context.series[of as usize].value;
         let value_bits = |source: u32| match value(source) ^ value(self.series) {
             0 => 0,
             different => {
@@ -254,24 +267,30 @@ impl<'a> Parser<'a> {
                 SEQUENCE_BITS + LITERAL_BITS * (8 - equal)
             }
         };
-        let (bits, offsets) = node.offset(self.of.len(self.symbols_of(previous).end, self.own.end));
+        let (bits, offsets) = node.offset(
+            self.context
+                .len(self.symbols_of(previous).end, self.own_symbols.end),
+        );
         let bits = bits + value_bits(previous);
         if let Edge::Near(back) = node.edge
-            && let end = self.own.end - back as usize
-            && let source = self.of.positions[end].series
+            && let end = self.own_symbols.end - back as usize
+            && let source = self.context.positions[end].series
             && self.symbols_of(source).end == end
             && value_bits(source) <= bits
         {
-            (node.bits, node.continued) = (node.bits + value_bits(source), Some(source));
+            node.bits += value_bits(source);
+            node.continued = Some(source);
         } else {
-            (node.bits, node.offsets) = (node.bits + bits, offsets);
+            node.bits += bits;
+            node.offsets = offsets;
         }
         node
     }
 
     /// Collects the steps along the cheapest path.
     fn steps(&self, nodes: &[Node]) -> NewParse {
-        let (own, of) = (&self.own, self.of);
+        let own = &self.own_symbols;
+        let of = self.context;
         let id = |series: u32| of.series[series as usize].id;
         let before = |end: &usize| Some(nodes[*end].from as usize).filter(|from| *from > 0);
         let mut ends = Vec::with_capacity(nodes.len());
@@ -300,13 +319,14 @@ impl<'a> Parser<'a> {
                 Edge::Near(back) => of.positions[end - back as usize],
                 Edge::Far => of.positions[end],
             };
-            let (place, is_far) = (of.positions[end].place, edge == Edge::Far);
+            let place = of.positions[end].place;
+            let is_far = edge == Edge::Far;
             parse.steps.push(Step {
                 literal_len: std::mem::take(&mut literal_len),
                 text: place.text,
                 list: place.list,
                 source: match source.series == self.series && !is_far {
-                    true => ITSELF,
+                    true => SAME_SERIES,
                     false => id(source.series),
                 },
                 source_text: source.place.text,
@@ -314,7 +334,7 @@ impl<'a> Parser<'a> {
                 is_far,
             });
         }
-        // The sample's match takes the place of one that goes on into it.
+        // The sample's match replaces a last step that extends into the sample.
         if parse.sample_source != UNKNOWN {
             parse.steps.pop();
         }

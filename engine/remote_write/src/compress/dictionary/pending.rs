@@ -1,41 +1,44 @@
 //! Collects the literals and matches of some series, to hand them to a sink at once.
 //!
-//! Unlike a sink it joins matches without a branch, and a series can be taken back.
+//! Unlike a sink, it joins matches without a branch, and a series can be rolled back. A *mark* is a
+//! `MatchEnd`.
 
 use super::parse::{SERIES_SYMBOLS_MAX, STEPS_MAX};
-use crate::compress::sink::{Mark, PART_LEN, Sink};
+use crate::compress::sink::{MatchEnd, Sink, WIDE_COPY_LEN};
 use crate::encode::wire::TAG_FIELD_1;
 
 /// The sizes of the buffers, chosen so that an index needs no check.
-const MARKS: usize = 1 << u8::BITS;
-const LITERALS: usize = 2 * SERIES_SYMBOLS_MAX;
+const MARKS_MAX: usize = 1 << u8::BITS;
+const LITERALS_MAX: usize = 2 * SERIES_SYMBOLS_MAX;
 /// The most literals that a series has besides its labels.
 const SERIES_LITERALS_MAX: usize = 16;
 
-/// The end of what has been written. Going back to an earlier copy takes all later writes back.
+/// The end of what has been written. Restoring an earlier copy of it undoes all later writes.
 #[derive(Debug, Clone, Copy, Default)]
 pub(super) struct Cursor {
     /// The index of the last mark.
     mark: u8,
     /// The number of literals.
     literals: u32,
-    /// The last mark's `literals` and `distance`. A match with the same joins it.
+    /// The last mark's `literals` and `distance`. A match with the same values is joined with that
+    /// mark.
     last: (u32, u32),
 }
 
 #[derive(Debug)]
-pub(super) struct Pending {
-    /// The first stands for the start. Each `end` is a position.
-    marks: [Mark; MARKS],
-    literals: [u8; LITERALS + PART_LEN],
+pub(super) struct PendingMatches {
+    /// The ends of the matches. The first entry stands for the start. Each `end` is a position (see
+    /// `series`).
+    marks: [MatchEnd; MARKS_MAX],
+    literals: [u8; LITERALS_MAX + WIDE_COPY_LEN],
     start: u32,
 }
 
-impl Default for Pending {
+impl Default for PendingMatches {
     fn default() -> Self {
         Self {
-            marks: [Mark::default(); MARKS],
-            literals: [0; LITERALS + PART_LEN],
+            marks: [MatchEnd::default(); MARKS_MAX],
+            literals: [0; LITERALS_MAX + WIDE_COPY_LEN],
             start: 0,
         }
     }
@@ -49,8 +52,8 @@ impl Cursor {
     /// Whether another series might not fit. Its last match takes up to three marks.
     #[inline(always)]
     pub(super) fn is_full(&self) -> bool {
-        usize::from(self.mark) + STEPS_MAX + 3 >= MARKS
-            || self.literals as usize + SERIES_SYMBOLS_MAX + SERIES_LITERALS_MAX >= LITERALS
+        usize::from(self.mark) + STEPS_MAX + 3 >= MARKS_MAX
+            || self.literals as usize + SERIES_SYMBOLS_MAX + SERIES_LITERALS_MAX >= LITERALS_MAX
     }
 
     /// Moves past literals that `put_ahead` has written.
@@ -66,10 +69,11 @@ impl Cursor {
     }
 }
 
-impl Pending {
+impl PendingMatches {
     /// Empties the buffers, and writes a series' tag at `position`.
     pub(super) fn start(&mut self, position: u32) -> Cursor {
-        (self.start, self.literals[0]) = (position, TAG_FIELD_1);
+        self.start = position;
+        self.literals[0] = TAG_FIELD_1;
         Cursor {
             literals: 1,
             ..Cursor::default()
@@ -81,12 +85,12 @@ impl Pending {
         (end - self.start) as usize
     }
 
-    /// Puts `bytes[..len]` after the cursor's literals. `bytes` has `PART_LEN` bytes or more.
+    /// Puts `bytes[..len]` after the cursor's literals. `bytes` has `WIDE_COPY_LEN` bytes or more.
     #[inline(always)]
     pub(super) fn put_ahead(&mut self, cursor: Cursor, bytes: &[u8], len: usize) {
-        let to = &mut self.literals[cursor.literals as usize % LITERALS..];
-        to[..PART_LEN].copy_from_slice(&bytes[..PART_LEN]);
-        if len > PART_LEN {
+        let to = &mut self.literals[cursor.literals as usize % LITERALS_MAX..];
+        to[..WIDE_COPY_LEN].copy_from_slice(&bytes[..WIDE_COPY_LEN]);
+        if len > WIDE_COPY_LEN {
             to[..len].copy_from_slice(&bytes[..len]);
         }
     }
@@ -94,7 +98,7 @@ impl Pending {
     /// Writes the low `len` (0 to 8) bytes of `word` as literals.
     #[inline(always)]
     pub(super) fn literal_word(&mut self, cursor: &mut Cursor, word: u64, len: u32) {
-        self.literals[cursor.literals as usize % LITERALS..][..8]
+        self.literals[cursor.literals as usize % LITERALS_MAX..][..8]
             .copy_from_slice(&word.to_le_bytes());
         cursor.literals += len;
     }
@@ -102,10 +106,11 @@ impl Pending {
     /// Writes a match up to position `end`.
     #[inline(always)]
     pub(super) fn copy(&mut self, cursor: &mut Cursor, end: u32, distance: u32) {
-        let (literals, last) = (cursor.literals, cursor.last);
+        let literals = cursor.literals;
+        let last = cursor.last;
         cursor.mark += u8::from((literals ^ last.0) | (distance ^ last.1) != 0);
         cursor.last = (literals, distance);
-        self.marks[usize::from(cursor.mark)] = Mark {
+        self.marks[usize::from(cursor.mark)] = MatchEnd {
             end,
             literals,
             distance,
@@ -120,9 +125,9 @@ impl Pending {
 
     /// Writes all up to `cursor`, which follows a match that ends at `end`, to `sink`.
     pub(super) fn write(&mut self, cursor: Cursor, end: u32, sink: &mut impl Sink) {
-        // A series that was taken back may have moved these.
+        // A series that was rolled back may have changed these ends.
         self.marks[0].end = self.start;
         self.set_end(cursor, end);
-        sink.marks(&self.marks[..=cursor.mark.into()], &self.literals);
+        sink.write_marks(&self.marks[..=cursor.mark.into()], &self.literals);
     }
 }

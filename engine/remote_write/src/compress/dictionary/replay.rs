@@ -1,22 +1,25 @@
 //! Remembers where the dictionary's series are in the body, and writes the next ones from there.
 
-use super::parse::{LABEL, LISTS_MAX, LabelLists, Parses, SERIES_SYMBOLS_MAX, SeriesId};
-use super::pending::{Cursor, Pending};
-use super::series::{SeriesWriter, Starts, UNUSABLE, Written};
+use super::parse::{
+    FIRST_LABEL_SYMBOL, LISTS_MAX, LabelLists, Parses, SERIES_SYMBOLS_MAX, SeriesId,
+};
+use super::pending::{Cursor, PendingMatches};
+use super::series::{SeriesWriter, SourceStarts, UNUSABLE_LIST_LEN, Written};
 use crate::compress::sink::Sink;
 use crate::encode::TargetLabels;
-use crate::encode::stamp::Stamp;
+use crate::encode::stamp::SampleStamp;
 use crate::encode::wire::{TAG_FIELD_1, varint_word};
 
 /// A shorter sample has a timestamp too short for a match.
-const SAMPLE_LEN_MIN: usize = Stamp::VALUE.end + 4;
+const SAMPLE_LEN_MIN: usize = SampleStamp::VALUE.end + 4;
 /// Fewer bytes are not worth a match against an earlier scrape.
 const NAME_LEN_MIN: usize = 6;
 /// A series whose target labels have more bytes is not written, so that the varint of its length
 /// has at most two bytes.
 const LIST_LEN_MAX: u16 = 12 << 10;
-const _: () = assert!(LIST_LEN_MAX as usize + SERIES_SYMBOLS_MAX + size_of::<Stamp>() < 1 << 14);
-/// Positions begin anew beyond this one, and no series is written beyond this offset of a body.
+const _: () =
+    assert!(LIST_LEN_MAX as usize + SERIES_SYMBOLS_MAX + size_of::<SampleStamp>() < 1 << 14);
+/// Positions restart once they exceed this, and no series is written beyond this offset of a body.
 const POSITION_MAX: u32 = 1 << 30;
 /// The offset is checked at least once for this many series.
 const SERIES_AT_ONCE: usize = 4_096;
@@ -25,61 +28,67 @@ const POSITION_MIN: u32 = 2;
 
 #[derive(Debug, Default)]
 pub(super) struct Replay {
-    /// By series number.
-    written: Vec<Written>,
+    /// Where each series was last written, by series number.
+    last_written: Vec<Written>,
     /// The position of the body, and the one after the last series written.
-    body: u32,
+    body_start: u32,
     end: u32,
     /// `end` at the latest call of `is_mostly_used`.
-    checked: u32,
-    starts: Starts,
+    checked_end: u32,
+    starts: SourceStarts,
     /// The bytes of each of the `LabelLists`, for one scrape after the other, and then padding.
     list_lens: Vec<u16>,
     /// The indices of the current scrape in `list_lens`.
     lists: std::ops::Range<usize>,
     /// The series of the current scrape so far.
-    order: Vec<SeriesId>,
-    /// For each of the current target's labels, whether one of those series has it.
+    scrape_series: Vec<SeriesId>,
+    /// For each of the current target's labels, whether a series of the current scrape so far has
+    /// it.
     has_label: Vec<bool>,
-    stamp: Stamp,
+    stamp: SampleStamp,
     /// What has not been written to the sink yet.
-    pending: Option<Box<Pending>>,
+    pending: Option<Box<PendingMatches>>,
     cursor: Cursor,
 }
 
 impl Replay {
     pub(super) fn memory_bytes(&self) -> usize {
-        size_of::<Written>() * self.written.capacity()
+        size_of::<Written>() * self.last_written.capacity()
     }
 
     /// Whether at least half of the series have been written since the last call.
     pub(super) fn is_mostly_used(&mut self) -> bool {
-        let since = std::mem::replace(&mut self.checked, self.end);
-        let used = self.written.iter().filter(|series| series.start > since);
-        2 * used.count() >= self.written.len()
+        let since = std::mem::replace(&mut self.checked_end, self.end);
+        let used = self
+            .last_written
+            .iter()
+            .filter(|series| series.start > since);
+        2 * used.count() >= self.last_written.len()
     }
 
     pub(super) fn start_request(&mut self) {
         if self.end > POSITION_MAX {
-            for series in &mut self.written {
-                series.start = u32::from(series.start > self.checked);
+            for series in &mut self.last_written {
+                series.start = u32::from(series.start > self.checked_end);
             }
-            (self.end, self.checked) = (0, 0);
+            self.end = 0;
+            self.checked_end = 0;
         }
-        (self.body, self.lists) = (self.end, 0..0);
+        self.body_start = self.end;
+        self.lists = 0..0;
     }
 
     /// Starts a scrape at this offset of the body.
     pub(super) fn start_scrape(&mut self, offset: usize, timestamp_ms: i64) {
-        let before = std::mem::replace(&mut self.stamp, Stamp::new(timestamp_ms));
+        let before = std::mem::replace(&mut self.stamp, SampleStamp::new(timestamp_ms));
         let starts_anew =
             self.lists.end > usize::from(u16::MAX) || before.len() != self.stamp.len();
         let first = if starts_anew { 0 } else { self.lists.end };
         self.lists = first..first + 1;
         self.list_lens.resize(first + LISTS_MAX, 0);
         self.list_lens[first] = 0;
-        self.body = self.body.max(POSITION_MIN);
-        let scrape = self.body + offset.min(POSITION_MAX as usize) as u32;
+        self.body_start = self.body_start.max(POSITION_MIN);
+        let scrape = self.body_start + offset.min(POSITION_MAX as usize) as u32;
         self.starts.scrape = scrape;
         if first == 0 {
             self.starts.earlier = scrape;
@@ -87,11 +96,12 @@ impl Replay {
         if first == 0 || before.timestamp_ms != timestamp_ms {
             self.starts.simultaneous = scrape;
         }
-        self.order.clear();
+        self.scrape_series.clear();
         self.has_label.clear();
     }
 
-    /// Takes note of the dictionary's size. Returns whether the current scrape can be written.
+    /// Prepares for a dictionary of `len` series. Returns whether the current scrape can be
+    /// written.
     pub(super) fn prepare(
         &mut self,
         len: usize,
@@ -103,20 +113,20 @@ impl Replay {
             let own = target.range(*label).len();
             let len = u16::try_from(usize::from(before) + own).ok();
             let len = len.filter(|len| own > 0 && *len <= LIST_LEN_MAX);
-            self.list_lens[self.lists.end] = len.unwrap_or(UNUSABLE);
+            self.list_lens[self.lists.end] = len.unwrap_or(UNUSABLE_LIST_LEN);
             self.lists.end += 1;
         }
-        self.written.resize(len, Written::default());
+        self.last_written.resize(len, Written::default());
         self.stamp.len() >= SAMPLE_LEN_MIN
     }
 
     pub(super) fn scrape_so_far(&self) -> &[SeriesId] {
-        &self.order
+        &self.scrape_series
     }
 
     /// The latest value of a series.
     pub(super) fn value(&self, id: SeriesId) -> u64 {
-        self.written[usize::from(id)].value
+        self.last_written[usize::from(id)].value
     }
 
     /// The number of bytes that wait for `flush`.
@@ -141,11 +151,15 @@ impl Replay {
         target: &TargetLabels,
         sink: &impl Sink,
     ) -> Option<usize> {
-        let (mut text_len, mut list_len) = (0, 0);
+        let mut text_len = 0;
+        let mut list_len = 0;
         for symbol in symbols {
-            match symbol.checked_sub(LABEL).map(|label| target.range(label)) {
+            match symbol
+                .checked_sub(FIRST_LABEL_SYMBOL)
+                .map(|label| target.range(label))
+            {
                 None => text_len += 1,
-                // Only a damaged log lacks a label.
+                // A label is missing only if the WAL is damaged.
                 Some(range) if range.is_empty() => return None,
                 Some(range) => list_len += range.len(),
             }
@@ -154,18 +168,19 @@ impl Replay {
             .then_some(text_len + list_len)
     }
 
-    /// Whether the scrape so far has a sample and all target labels for these symbols to copy.
+    /// Whether the scrape so far has a sample and all the target labels that a series with these
+    /// symbols needs to copy.
     pub(super) fn has_sources(&self, symbols: &[u16]) -> bool {
         let mut labels = symbols
             .iter()
-            .filter_map(|symbol| symbol.checked_sub(LABEL));
-        !self.order.is_empty()
+            .filter_map(|symbol| symbol.checked_sub(FIRST_LABEL_SYMBOL));
+        !self.scrape_series.is_empty()
             && labels.all(|label| self.has_label.get(usize::from(label)) == Some(&true))
     }
 
     /// Whether `has_sources` holds for any series of the current target.
     pub(super) fn has_all_sources(&self) -> bool {
-        !self.order.is_empty() && !self.has_label.contains(&false)
+        !self.scrape_series.is_empty() && !self.has_label.contains(&false)
     }
 
     /// Writes a series as literals, for the next ones to copy from. Only what precedes its first
@@ -173,38 +188,44 @@ impl Replay {
     pub(super) fn write_literally(
         &mut self,
         sink: &mut impl Sink,
-        (id, value): (SeriesId, f64),
-        (symbols, labels_len): (&[u16], usize),
+        id: SeriesId,
+        value: f64,
+        symbols: &[u16],
+        labels_len: usize,
         target: &TargetLabels,
     ) {
         self.flush(sink);
-        let (len, value) = (labels_len + self.stamp.len(), value.to_bits());
+        let len = labels_len + self.stamp.len();
+        let value = value.to_bits();
         let (word, word_len) = varint_word(len);
         sink.literal_word(u64::from(TAG_FIELD_1) | word << 8, 1 + word_len);
         let own = Written {
             value,
-            start: self.body + sink.len() as u32,
+            start: self.body_start + sink.len() as u32,
             len: len as u16,
             lists: self.lists.start as u16,
         };
-        let earlier = std::mem::replace(&mut self.written[usize::from(id)], own);
-        let mut copied = symbols.iter().take_while(|symbol| **symbol < LABEL).count();
+        let earlier = std::mem::replace(&mut self.last_written[usize::from(id)], own);
+        let mut copied = symbols
+            .iter()
+            .take_while(|symbol| **symbol < FIRST_LABEL_SYMBOL)
+            .count();
         match earlier.start >= self.starts.earlier && copied >= NAME_LEN_MIN {
             true => sink.copy(copied, (own.start - earlier.start) as usize),
             false => copied = 0,
         }
         self.has_label.resize(target.ends.len(), false);
         for symbol in &symbols[copied..] {
-            let Some(label) = symbol.checked_sub(LABEL) else {
+            let Some(label) = symbol.checked_sub(FIRST_LABEL_SYMBOL) else {
                 sink.literal_word((*symbol).into(), 1);
                 continue;
             };
             sink.literal(&target.bytes[target.range(label)]);
             self.has_label[usize::from(label)] = true;
         }
-        sink.literal(self.stamp.with(value));
-        self.order.push(id);
-        self.end = self.body + sink.len() as u32;
+        sink.literal(self.stamp.with_value(value));
+        self.scrape_series.push(id);
+        self.end = self.body_start + sink.len() as u32;
     }
 
     /// Writes these series with their values, up to the first that has no usable parse. Returns how
@@ -214,35 +235,40 @@ impl Replay {
         &mut self,
         sink: &mut impl Sink,
         parses: &Parses,
-        (ids, values): (&[SeriesId], &[f64]),
+        ids: &[SeriesId],
+        values: &[f64],
     ) -> usize {
         let mut done = 0;
-        while let Some(previous) = self.order.last().copied()
+        while let Some(previous) = self.scrape_series.last().copied()
             && sink.len() + self.pending_len() < POSITION_MAX as usize
         {
             let pending = self.pending.get_or_insert_default();
-            let (mut cursor, mut end) = (self.cursor, self.end);
+            let mut cursor = self.cursor;
+            let mut end = self.end;
             if cursor.is_empty() {
-                end = self.body + sink.len() as u32;
+                end = self.body_start + sink.len() as u32;
                 cursor = pending.start(end);
             }
             let own_lens = self.list_lens[self.lists.start..].first_chunk();
             let writer = SeriesWriter {
                 parses,
                 list_lens: &self.list_lens,
-                own_lens: own_lens.expect("BUG: the lengths of lists lack their padding"),
+                own_lens: own_lens.expect("BUG: the lengths of lists have no padding"),
                 own_lists: self.lists.start as u16,
                 starts: self.starts,
                 sample_len: self.stamp.len() as u32,
             };
             let to = ids.len().min(done + SERIES_AT_ONCE);
-            let (rest, out) = ((&ids[done..to], &values[done..to]), (&mut cursor, &mut end));
-            let count = writer.write(pending, &mut self.written, out, previous, rest);
+            let rest = (&ids[done..to], &values[done..to]);
+            let out = (&mut cursor, &mut end);
+            let count = writer.write(pending, &mut self.last_written, out, previous, rest);
             if count == 0 {
                 return done;
             }
-            (self.cursor, self.end) = (cursor, end);
-            self.order.extend_from_slice(&ids[done..done + count]);
+            self.cursor = cursor;
+            self.end = end;
+            self.scrape_series
+                .extend_from_slice(&ids[done..done + count]);
             done += count;
             if cursor.is_full() {
                 self.flush(sink);

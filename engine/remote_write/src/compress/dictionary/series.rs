@@ -8,13 +8,13 @@
 //! A *position* counts the bytes of all bodies so far, so it also tells in which body and in which
 //! scrape something was written.
 
-use super::parse::{ITSELF, LISTS_MAX, Parse, Parses, SeriesId, UNKNOWN};
-use super::pending::{Cursor, Pending};
-use crate::encode::stamp::Stamp;
+use super::parse::{LISTS_MAX, Parse, Parses, SAME_SERIES, SeriesId, UNKNOWN};
+use super::pending::{Cursor, PendingMatches};
+use crate::encode::stamp::SampleStamp;
 use std::hint::select_unpredictable as select;
 
 /// The length of a list of target labels that cannot be written.
-pub(super) const UNUSABLE: u16 = u16::MAX;
+pub(super) const UNUSABLE_LIST_LEN: u16 = u16::MAX;
 /// More bytes of a value than this cost more than a match against an earlier scrape.
 const FAR_BYTES: u32 = 4;
 
@@ -37,13 +37,13 @@ impl Written {
     }
 }
 
-/// The positions from which on series can be copied.
+/// The first positions from which series may be copied.
 #[derive(Debug, Clone, Copy, Default)]
-pub(super) struct Starts {
+pub(super) struct SourceStarts {
     pub(super) scrape: u32,
-    /// Of the earlier scrapes in the body that the current one may copy from.
+    /// The start of the earlier scrapes in the body that the current one may copy from.
     pub(super) earlier: u32,
-    /// Of those of them that have its timestamp.
+    /// The start of those earlier scrapes that have the current scrape's timestamp.
     pub(super) simultaneous: u32,
 }
 
@@ -52,10 +52,10 @@ pub(super) struct SeriesWriter<'a> {
     pub(super) parses: &'a Parses,
     /// The bytes of each of the `LabelLists`, for one scrape after the other.
     pub(super) list_lens: &'a [u16],
-    /// Those of the current scrape, and their first index there.
+    /// The current scrape's part of `list_lens`, and the index at which it begins.
     pub(super) own_lens: &'a [u16; LISTS_MAX],
     pub(super) own_lists: u16,
-    pub(super) starts: Starts,
+    pub(super) starts: SourceStarts,
     pub(super) sample_len: u32,
 }
 
@@ -63,18 +63,21 @@ impl SeriesWriter<'_> {
     /// Writes series after the series `previous`, until one has no usable parse or `pending` is
     /// full. Returns their number. `written` is indexed by series number.
     ///
-    /// The tag of the first is already written. That of each other one joins the match before it.
+    /// The tag of the first series is already written. The tag of each later one joins the match
+    /// before it.
     #[inline(never)]
     pub(super) fn write(
         &self,
-        pending: &mut Pending,
+        pending: &mut PendingMatches,
         written: &mut [Written],
         (out, end): (&mut Cursor, &mut u32),
         mut previous: SeriesId,
         (ids, values): (&[SeriesId], &[f64]),
     ) -> usize {
-        let (mut cursor, mut at, mut done) = (*out, *end + 1, 0);
-        written[usize::from(ITSELF)].lists = self.own_lists;
+        let mut cursor = *out;
+        let mut at = *end + 1;
+        let mut done = 0;
+        written[usize::from(SAME_SERIES)].lists = self.own_lists;
         'all: for (id, value) in ids.iter().zip(values) {
             let Some(earlier) = written.get(usize::from(*id)).filter(|_| !cursor.is_full()) else {
                 break;
@@ -86,7 +89,8 @@ impl SeriesWriter<'_> {
                 let is_previous = parse.sample_source() == UNKNOWN;
                 let source = select(is_previous, previous, parse.sample_source());
                 if written[usize::from(source)].start >= self.starts.scrape
-                    && let Some((own, after)) = self.labels(pending, written, cursor, at, parse)
+                    && let Some((own, after)) =
+                        self.write_labels(pending, written, cursor, at, parse)
                 {
                     cursor = after;
                     break (own, source, parse);
@@ -95,41 +99,45 @@ impl SeriesWriter<'_> {
             };
             own.value = value.to_bits();
             let sources = [source, *id].map(|id| &written[usize::from(id)]);
-            self.sample(pending, &mut cursor, (own, parse), sources);
+            self.write_sample(pending, &mut cursor, own, parse, sources);
             written[usize::from(*id)] = own;
-            (at, previous, done) = (own.end() + 1, *id, done + 1);
+            at = own.end() + 1;
+            previous = *id;
+            done += 1;
         }
-        (*out, *end) = (cursor, at - 1);
+        *out = cursor;
+        *end = at - 1;
         done
     }
 
     /// Writes a series' length, at position `at`, and its labels up to the last match. Returns
-    /// `None` if the scrape lacks something that the parse copies.
+    /// `None` if a source that the parse copies is not in the body.
     #[inline(always)]
-    fn labels(
+    fn write_labels(
         &self,
-        pending: &mut Pending,
+        pending: &mut PendingMatches,
         written: &mut [Written],
         mut cursor: Cursor,
         at: u32,
         parse: Parse<'_>,
     ) -> Option<(Written, Cursor)> {
         let list_len = self.own_lens[usize::from(parse.end().list)];
-        if list_len == UNUSABLE {
+        if list_len == UNUSABLE_LIST_LEN {
             return None;
         }
         // The source of the previous timestamp is followed by a tag too.
         pending.set_end(cursor, at);
         let len = u32::from(parse.end().text) + u32::from(list_len) + self.sample_len;
         let is_long = u32::from(len >= 0x80);
-        // `UNKNOWN` shares its slot with `ITSELF`, whose length stays 0. So all bytes then differ.
+        // `UNKNOWN` shares its slot with `SAME_SERIES`, whose length stays 0. So all bytes then
+        // differ.
         debug_assert_eq!(written[usize::from(UNKNOWN)].len, 0);
         let different = len ^ u32::from(written[usize::from(parse.length_source())].len);
         let literal_len = u32::from(different != 0) + (u32::from(different >= 0x80) & is_long);
         let varint = len + (len & !0x7f) + (is_long << 7);
         pending.literal_word(&mut cursor, varint.into(), literal_len);
         let start = at + 1 + is_long;
-        written[usize::from(ITSELF)].start = start;
+        written[usize::from(SAME_SERIES)].start = start;
 
         let (steps, literals) = parse.parts();
         pending.put_ahead(cursor, literals, parse.literal_len().into());
@@ -160,19 +168,21 @@ impl SeriesWriter<'_> {
     /// Writes the last match. Its sample is a copy of that of `source`, a series of the same
     /// scrape, or of `earlier`.
     #[inline(always)]
-    fn sample(
+    fn write_sample(
         &self,
-        pending: &mut Pending,
+        pending: &mut PendingMatches,
         cursor: &mut Cursor,
-        (own, parse): (Written, Parse<'_>),
+        own: Written,
+        parse: Parse<'_>,
         [source, earlier]: [&Written; 2],
     ) {
-        let (end, distance) = (own.end(), own.end() - source.end());
+        let end = own.end();
+        let distance = own.end() - source.end();
         let different = own.value ^ source.value;
         if different == 0 {
             return pending.copy(cursor, end, distance);
         }
-        let value_at = end - self.sample_len + Stamp::VALUE.start as u32;
+        let value_at = end - self.sample_len + SampleStamp::VALUE.start as u32;
         let low = different.trailing_zeros() / 8;
         let len = 8 - low - different.leading_zeros() / 8;
         // A match against the earlier sample goes on into the next series if the timestamp is the

@@ -1,9 +1,9 @@
 //! Stores the labels of the dictionary's series, which only parsing reads again.
 //!
-//! Series of one family differ in a few bytes, so each keeps only what lies between the start and
-//! the end that it shares with an earlier one.
+//! Series of one family differ in a few bytes, so each stores only the part between the prefix and
+//! the suffix that it shares with an earlier series.
 
-use super::parse::{LABEL, SeriesId};
+use super::parse::{FIRST_LABEL_SYMBOL, SeriesId};
 
 /// In a text, this byte is followed by a symbol in two bytes. Any other is a symbol itself.
 const ESCAPE: u8 = u8::MAX;
@@ -28,7 +28,7 @@ impl Text {
 
     pub(super) fn push(&mut self, symbol: u16) {
         match symbol.to_le_bytes() {
-            [low, _] if symbol < LABEL && low != ESCAPE => self.0.push(low),
+            [low, _] if symbol < FIRST_LABEL_SYMBOL && low != ESCAPE => self.0.push(low),
             [low, high] => self.0.extend([ESCAPE, low, high]),
         }
     }
@@ -76,7 +76,7 @@ impl Texts {
         self.bytes.capacity() + size_of::<Entry>() * self.entries.capacity()
     }
 
-    /// Frees most of the room that growing has left.
+    /// Frees most of the spare capacity.
     pub(super) fn shrink(&mut self) {
         self.bytes.shrink_to(self.bytes.len() / 8 * 9);
         self.entries.shrink_to(self.entries.len() / 8 * 9);
@@ -85,11 +85,14 @@ impl Texts {
     /// Adds a series, and returns its number.
     pub(super) fn add(&mut self, Text(text): &Text) -> SeriesId {
         assert!(text.len() <= u16::MAX.into(), "BUG: a series is too long");
-        let (id, base) = (self.len() as SeriesId, self.own(self.base));
+        let id = self.len() as SeriesId;
+        let base = self.own_bytes(self.base);
         let mut start = equal_len(base.iter().zip(text));
         let mut end = equal_len(base.iter().rev().zip(text[start..].iter().rev()));
         if 2 * (start + end) < text.len() {
-            (self.base, start, end) = (id, 0, 0);
+            self.base = id;
+            start = 0;
+            end = 0;
         }
         self.bytes.extend_from_slice(&text[start..text.len() - end]);
         self.entries.push(Entry {
@@ -101,9 +104,11 @@ impl Texts {
     }
 
     /// Whether series `id` has this text.
-    pub(super) fn is(&self, id: SeriesId, Text(text): &Text) -> bool {
+    pub(super) fn has_text(&self, id: SeriesId, Text(text): &Text) -> bool {
         let [start, own, end] = self.parts(id);
-        (text.strip_prefix(start)).and_then(|rest| rest.strip_prefix(own)) == Some(end)
+        text.strip_prefix(start)
+            .and_then(|rest| rest.strip_prefix(own))
+            == Some(end)
     }
 
     /// Replaces `out` with the symbols of a series.
@@ -112,7 +117,8 @@ impl Texts {
         for part in self.parts(id) {
             out.extend(part.iter().map(|byte| u16::from(*byte)));
         }
-        let (mut from, mut len) = (0, 0);
+        let mut from = 0;
+        let mut len = 0;
         while let Some(&byte) = out.get(from) {
             (out[len], from) = match byte == u16::from(ESCAPE) {
                 true => (out[from + 1] | out[from + 2] << 8, from + 3),
@@ -125,12 +131,12 @@ impl Texts {
 
     fn parts(&self, id: SeriesId) -> [&[u8]; 3] {
         let Entry { base, shared, .. } = self.entries[usize::from(id)];
-        let base = self.own(base);
+        let base = self.own_bytes(base);
         let end = &base[base.len() - usize::from(shared.1)..];
-        [&base[..shared.0.into()], self.own(id), end]
+        [&base[..shared.0.into()], self.own_bytes(id), end]
     }
 
-    fn own(&self, id: SeriesId) -> &[u8] {
+    fn own_bytes(&self, id: SeriesId) -> &[u8] {
         let end = |id: SeriesId| self.entries[usize::from(id)].end as usize;
         &self.bytes[end(id.saturating_sub(1))..end(id)]
     }
@@ -159,21 +165,23 @@ mod tests {
     }
 
     proptest! {
-        #[test]
-        fn series_come_back_and_equal_no_others(
-            series in vec(vec(select(&[0, 1, 0xff, LABEL, 0x1ff, u16::MAX]), 0..6), 1..40),
-        ) {
-            let (mut texts, mut out) = (Texts::default(), Vec::new());
-            let ids = Vec::from_iter(series.iter().map(|symbols| texts.add(&text(symbols))));
-            for (id, symbols) in ids.into_iter().zip(&series) {
-                texts.read(id, &mut out);
-                prop_assert_eq!(&out, symbols);
-                for other in &series {
-                    prop_assert_eq!(texts.is(id, &text(other)), other == symbols);
+            #[test]
+            fn series_come_back_and_equal_no_others(
+                series in vec(vec(select(&[0, 1, 0xff, FIRST_LABEL_SYMBOL, 0x1ff, u16::MAX]), 0..6),
+                    1..40),
+            ) {
+                let mut texts = Texts::default();
+    let mut out = Vec::new();
+                let ids = Vec::from_iter(series.iter().map(|symbols| texts.add(&text(symbols))));
+                for (id, symbols) in ids.into_iter().zip(&series) {
+                    texts.read(id, &mut out);
+                    prop_assert_eq!(&out, symbols);
+                    for other in &series {
+                        prop_assert_eq!(texts.has_text(id, &text(other)), other == symbols);
+                    }
                 }
             }
         }
-    }
 
     #[test]
     fn the_buckets_of_a_histogram_keep_only_their_bounds() {

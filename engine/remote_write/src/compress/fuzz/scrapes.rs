@@ -12,10 +12,11 @@ use std::sync::Arc;
 
 /// Bounds the uncompressed bytes of one input, as a few bytes stand for a whole scrape.
 const PLAIN_BYTES_MAX: usize = 1 << 20;
-/// In a series, a byte from this on stands for a target label. The last of four is lacking.
+/// In a series, a byte of at least this value stands for one of four target labels. The target does
+/// not have the fourth.
 const HOLE: u8 = 0xf0;
-/// In place of a value: the target lacks the series.
-const LACKING: u8 = 0xff;
+/// The value that means that the target does not have the series.
+const MISSING: u8 = 0xff;
 
 /// `data` is steps: a kind, a length and that many bytes. They add a series to a program, choose a
 /// target and the series that it has, scrape it, and end a request. The series are the
@@ -23,7 +24,9 @@ const LACKING: u8 = 0xff;
 pub fn compressor(mut data: &[u8]) {
     let request = |compression| OpenRequest::new(Form::v1(compression));
     let mut requests = [Compression::Snappy, Compression::Zstd].map(request);
-    let (mut program, mut plain, mut ended_bytes) = (Vec::new(), Vec::new(), 0);
+    let mut program = Vec::new();
+    let mut plain = Vec::new();
+    let mut ended_bytes = 0;
     let mut scrape = Scrape {
         target: target(&[]),
         route: Route::new([]),
@@ -45,7 +48,7 @@ pub fn compressor(mut data: &[u8]) {
                 let own = program
                     .iter()
                     .zip(bytes)
-                    .filter(|(_, value)| **value != LACKING);
+                    .filter(|(_, value)| **value != MISSING);
                 let (series, values): (Vec<&[u8]>, Vec<u8>) = own.map(|(a, b)| (*a, *b)).unzip();
                 let times = if len % 2 == 0 {
                     1
@@ -68,7 +71,8 @@ pub fn compressor(mut data: &[u8]) {
             3 => {
                 scrape.values.reverse();
                 scrape.timestamp_ms += bytes.iter().map(|step| 1_i64 << (step % 40)).sum::<i64>();
-                let (labels, all) = (TargetLabels::new(&scrape.target), 0..scrape.layout.len);
+                let labels = TargetLabels::new(&scrape.target);
+                let all = 0..scrape.layout.len;
                 let options = Options::default();
                 let counts = encode(&mut plain, &scrape, &labels, all.clone(), options, |_| None);
                 for request in &mut requests {
@@ -86,7 +90,7 @@ pub fn compressor(mut data: &[u8]) {
 /// Shows an empty request the scrape's blocks for so many targets that they go into the dictionary.
 pub(crate) fn make_common(request: &mut OpenRequest, scrape: &Scrape) {
     let (mut scrape, labels) = (scrape.clone(), TargetLabels::new(&scrape.target));
-    // Most of the scrape need not be written for that.
+    // A limit of one byte avoids writing most of the scrape.
     let options = Options {
         bytes_max: 1,
         ..Options::default()
@@ -117,7 +121,9 @@ fn target(instance: &[u8]) -> Arc<Target> {
 }
 
 fn layout(series: &[&[u8]], times: usize) -> Arc<Layout> {
-    let (mut bytes, mut entries, mut holes) = (Vec::new(), Vec::new(), Vec::new());
+    let mut bytes = Vec::new();
+    let mut entries = Vec::new();
+    let mut holes = Vec::new();
     for own in series {
         for byte in *own {
             match byte.checked_sub(HOLE) {

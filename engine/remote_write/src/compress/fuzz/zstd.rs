@@ -75,7 +75,8 @@ impl Frames {
     }
 
     fn repeat(&mut self, len: usize, distance: usize) {
-        let (from, end) = (self.plain.len() - distance, self.plain.len() + len);
+        let from = self.plain.len() - distance;
+        let end = self.plain.len() + len;
         while self.plain.len() < end {
             let part = (end - self.plain.len()).min(self.plain.len() - from);
             self.plain.extend_from_within(from..from + part);

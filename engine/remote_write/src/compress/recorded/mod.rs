@@ -17,19 +17,19 @@ const BYTES_MAX: usize = 512 << 20;
 /// Series are forgotten if they do not come again within this many sweeps.
 const IDLE_SWEEPS_MAX: u8 = 32;
 
-/// Keyed hashes that stand for some consecutive series of a target.
+/// Keyed hashes that identify some consecutive series of a target.
 #[derive(Debug, Clone, Copy)]
-pub(super) struct Key {
+pub(super) struct RecordingKey {
     pub(super) series: u64,
-    /// Of those of them that the scrape leaves out.
+    /// The hash of which of these series the scrape leaves out.
     pub(super) skipped: u64,
 }
 
 #[derive(Debug)]
 struct Entry {
     /// `Key::skipped` of the latest scrape, and of the one that was recorded.
-    latest: u64,
-    recorded: Option<u64>,
+    latest_skipped: u64,
+    recorded_skipped: Option<u64>,
     /// `None` also if the series could not be recorded.
     recording: Option<Recording>,
     scraped_ms: i64,
@@ -56,44 +56,48 @@ impl Recordings {
     /// that series which change in every scrape take no memory.
     pub(super) fn get(
         &mut self,
-        (key, scraped_ms): (Key, i64),
+        key: RecordingKey,
+        scraped_ms: i64,
         record: impl FnOnce() -> Option<Recording>,
     ) -> Option<&Recording> {
-        let has_room = self.memory_bytes() < BYTES_MAX;
+        let has_capacity = self.memory_bytes() < BYTES_MAX;
         let entry = match self.entries.entry(key.series) {
             Slot::Occupied(known) => known.into_mut(),
             Slot::Vacant(slot) => {
-                if has_room {
+                if has_capacity {
                     slot.insert(Entry::new(key.skipped, scraped_ms));
                 }
                 return None;
             }
         };
-        // The pause between two scrapes tells when the series have gone.
+        // The interval between two scrapes shows how many idle sweeps mean that the series are
+        // gone.
         if scraped_ms > entry.scraped_ms {
             entry.idle_sweeps_max = (entry.idle_sweeps + 3).min(IDLE_SWEEPS_MAX);
-            (entry.scraped_ms, entry.idle_sweeps) = (scraped_ms, 0);
+            entry.scraped_ms = scraped_ms;
+            entry.idle_sweeps = 0;
         }
-        let is_repeated = std::mem::replace(&mut entry.latest, key.skipped) == key.skipped;
-        if entry.recorded != Some(key.skipped) {
-            if !is_repeated || !has_room {
+        let is_repeated = std::mem::replace(&mut entry.latest_skipped, key.skipped) == key.skipped;
+        if entry.recorded_skipped != Some(key.skipped) {
+            if !is_repeated || !has_capacity {
                 return None;
             }
             self.bytes -= entry.memory_bytes();
-            (entry.recorded, entry.recording) = (Some(key.skipped), record());
+            entry.recorded_skipped = Some(key.skipped);
+            entry.recording = record();
             self.bytes += entry.memory_bytes();
         }
         entry.recording.as_ref()
     }
 
-    /// Drops the recordings of series that no longer come.
+    /// Drops the recordings of series that are no longer scraped.
     pub(super) fn sweep(&mut self) {
         self.entries.retain(|_, entry| {
             entry.idle_sweeps += 1;
             entry.idle_sweeps < entry.idle_sweeps_max
         });
-        let room = 2 * self.entries.len();
-        self.entries.shrink_to(room);
+        let capacity = 2 * self.entries.len();
+        self.entries.shrink_to(capacity);
         self.bytes = self.entries.values().map(Entry::memory_bytes).sum();
     }
 }
@@ -101,9 +105,9 @@ impl Recordings {
 impl Entry {
     fn new(skipped: u64, scraped_ms: i64) -> Self {
         Self {
-            latest: skipped,
+            latest_skipped: skipped,
             scraped_ms,
-            recorded: None,
+            recorded_skipped: None,
             recording: None,
             idle_sweeps: 0,
             idle_sweeps_max: IDLE_SWEEPS_MAX,

@@ -1,11 +1,11 @@
 //! Writes some series of a target from their recorded literals and matches, with any samples.
 //!
 //! Each sample lies within a match that copies the sample of an earlier series. The bytes in which
-//! the two differ become literals. Neither they nor the kinds of steps can be predicted, so the
-//! loop has no branch for them.
+//! the two differ become literals. Neither these bytes nor the kinds of steps can be predicted, so
+//! the loop has no branch for them.
 
-use crate::compress::sink::{COPY_LEN_MIN, Mark, PART_LEN, Sink};
-use crate::encode::stamp::Stamp;
+use crate::compress::sink::{COPY_LEN_MIN, MatchEnd, Sink, WIDE_COPY_LEN};
+use crate::encode::stamp::SampleStamp;
 use crate::encode::wire::TAG_FIELD_1;
 use ringscrape_base::prefetch::prefetch;
 use std::hint::select_unpredictable as select;
@@ -14,7 +14,7 @@ use std::ops::Range;
 /// The timestamps that take six bytes, which are those from 1971 to 2109.
 pub(in crate::compress) const TIMESTAMPS_MS: Range<i64> = 1 << 35..1 << 42;
 /// The bytes of a sample with such a timestamp.
-pub(super) const SAMPLE_LEN: usize = Stamp::TIMESTAMP_AT + 6;
+pub(super) const SAMPLE_LEN: usize = SampleStamp::TIMESTAMP_AT + 6;
 
 /// The limits of a step's numbers.
 pub(super) const LITERAL_LEN_MAX: usize = (1 << 5) - 1;
@@ -57,7 +57,7 @@ impl Step {
 #[derive(Debug)]
 pub(in crate::compress) struct Recording {
     pub(super) steps: Box<[Step]>,
-    /// Followed by `PART_LEN` bytes of padding.
+    /// Followed by `WIDE_COPY_LEN` bytes of padding.
     pub(super) literals: Box<[u8]>,
     /// The indices of the series that are not written, in ascending order.
     pub(in crate::compress) omitted: Box<[u16]>,
@@ -76,7 +76,7 @@ pub(in crate::compress) struct Samples<'a> {
 /// The buffers of `Recording::write`.
 #[derive(Debug, Default)]
 pub(in crate::compress) struct Scratch {
-    marks: Vec<Mark>,
+    marks: Vec<MatchEnd>,
     literals: Vec<u8>,
     /// The offset of each sample.
     starts: Vec<u32>,
@@ -106,8 +106,9 @@ impl Recording {
             [_] => self.fill::<false>(samples, scratch),
             _ => self.fill::<true>(samples, scratch),
         };
-        let (start, last) = (sink.len(), scratch.marks[marks - 1]);
-        sink.marks(&scratch.marks[..marks], &scratch.literals);
+        let start = sink.len();
+        let last = scratch.marks[marks - 1];
+        sink.write_marks(&scratch.marks[..marks], &scratch.literals);
         sink.literal(&scratch.literals[last.literals as usize..literal_len]);
         assert_eq!(sink.len() - start, self.len, "BUG: a recording's size");
     }
@@ -118,22 +119,31 @@ impl Recording {
         samples: Samples<'_>,
         scratch: &mut Scratch,
     ) -> (usize, usize) {
-        let (values, timestamps_ms) = (samples.values, samples.timestamps_ms);
-        let (marks, out) = (&mut scratch.marks[..], &mut scratch.literals[..]);
+        let values = samples.values;
+        let timestamps_ms = samples.timestamps_ms;
+        let marks = &mut scratch.marks[..];
+        let out = &mut scratch.literals[..];
         let starts = &mut scratch.starts[..values.len()];
-        let mark = |end: u32, literals: usize, distance: u32| Mark {
+        let mark = |end: u32, literals: usize, distance: u32| MatchEnd {
             end,
             literals: literals as u32,
             distance,
         };
-        let (mut at, mut series, mut read, mut written, mut next) = (0, 0, 0, 0, 1);
+        let mut at = 0;
+        let mut series = 0;
+        let mut read = 0;
+        let mut written = 0;
+        let mut next = 1;
         for step in &self.steps {
             let word = step.word();
             let literal_len = word as usize & LITERAL_LEN_MAX;
             let len = (word >> 5) as u32 & MATCH_LEN_MAX as u32;
-            let (is_sample, rest) = (word >> 16 & 1 == 1, (word >> 17) as u32);
-            out[written..][..PART_LEN].copy_from_slice(&self.literals[read..][..PART_LEN]);
-            (read, written) = (read + literal_len, written + literal_len);
+            let is_sample = word >> 16 & 1 == 1;
+            let rest = (word >> 17) as u32;
+            out[written..][..WIDE_COPY_LEN]
+                .copy_from_slice(&self.literals[read..][..WIDE_COPY_LEN]);
+            read += literal_len;
+            written += literal_len;
             at += literal_len as u32 + len;
 
             // A step without a sample compares the next one with itself.
@@ -145,17 +155,27 @@ impl Recording {
             let value = values[series].to_bits();
             let different = value ^ values[source].to_bits();
             let low = different.trailing_zeros() / 8;
-            marks[next] = mark(at + Stamp::VALUE.start as u32 + low, written, distance);
+            marks[next] = mark(
+                at + SampleStamp::VALUE.start as u32 + low,
+                written,
+                distance,
+            );
             let mut has_match = is_sample | (len != 0);
             if (is_sample & (series == 0))
                 || (HAS_TIMESTAMPS && timestamps_ms[series] != timestamps_ms[source])
             {
                 std::hint::cold_path();
-                let own = (timestamps_ms[series], value);
                 let from = (series > 0).then(|| (timestamps_ms[source], low as usize));
                 let len;
-                (len, has_match) = put_sample(&mut out[written..], own, from, after as usize);
-                (written, next) = (written + len, next + usize::from(series > 0));
+                (len, has_match) = put_sample(
+                    &mut out[written..],
+                    timestamps_ms[series],
+                    value,
+                    from,
+                    after as usize,
+                );
+                written += len;
+                next += usize::from(series > 0);
             } else {
                 out[written..][..8].copy_from_slice(&value.wrapping_shr(8 * low).to_le_bytes());
                 written += (8 - low).saturating_sub(different.leading_zeros() / 8) as usize;
@@ -163,25 +183,31 @@ impl Recording {
             }
             marks[next] = mark(end, written, distance);
             next += usize::from(has_match);
-            (at, series) = (end, series + usize::from(is_sample));
+            at = end;
+            series += usize::from(is_sample);
         }
         (next, written)
     }
 }
 
-/// Writes the literals of a sample whose `source` has another timestamp, and so many equal bytes at
-/// the start of its value. Returns their number, and whether a match follows them.
+/// Writes the literals of a sample whose timestamp differs from its source's. `source` has that
+/// timestamp, and the number of equal bytes at the start of the two values. Returns the number of
+/// literals, and whether a match follows them.
 fn put_sample(
     out: &mut [u8],
-    (timestamp_ms, value): (i64, u64),
+    timestamp_ms: i64,
+    value: u64,
     source: Option<(i64, usize)>,
     after: usize,
 ) -> (usize, bool) {
     let mut bytes = [TAG_FIELD_1; SAMPLE_LEN + 1];
-    bytes[..SAMPLE_LEN].copy_from_slice(Stamp::new(timestamp_ms).with(value));
+    bytes[..SAMPLE_LEN].copy_from_slice(SampleStamp::new(timestamp_ms).with_value(value));
     let (start, end) = source.map_or((0, SAMPLE_LEN), |(source_ms, equal)| {
         let different = (timestamp_ms ^ source_ms).ilog2() as usize / 7 + 1;
-        (Stamp::VALUE.start + equal, Stamp::TIMESTAMP_AT + different)
+        (
+            SampleStamp::VALUE.start + equal,
+            SampleStamp::TIMESTAMP_AT + different,
+        )
     });
     let has_match = SAMPLE_LEN + after - end >= COPY_LEN_MIN;
     let own = &bytes[start..if has_match { end } else { SAMPLE_LEN + after }];

@@ -4,13 +4,13 @@ use super::recording::{
     BACK_MAX, DISTANCE_MAX, LITERAL_LEN_MAX, MATCH_LEN_MAX, Recording, SAMPLE_LEN, Step,
 };
 use crate::compress::search::{Match, Search, common_len, common_suffix};
-use crate::compress::sink::{COPY_LEN_MIN, PART_LEN};
+use crate::compress::sink::{COPY_LEN_MIN, WIDE_COPY_LEN};
 use crate::encode::labels::SeriesLabels;
 use crate::encode::{TargetLabels, put_series};
 use ringscrape_wal::definition::Block;
 use std::ops::Range;
 
-/// No text has these bytes, so a sample matches hardly anything but another.
+/// No text has these bytes, so a sample matches hardly anything but another sample.
 const PLACEHOLDER: [u8; SAMPLE_LEN] =
     *b"\xf8\xf9\xfa\xfb\xfc\xfd\xfe\xff\xf7\xf6\xf5\xc0\xc1\xff\xfd\xfb\xf9\xf7";
 
@@ -92,26 +92,27 @@ impl Steps {
         self.literals.clear();
         self.done = 0;
         for (series, &sample) in samples.iter().enumerate() {
-            while matches.first().is_some_and(|one| one.end <= self.done) {
+            while matches.first().is_some_and(|hit| hit.end <= self.done) {
                 matches = &matches[1..];
             }
-            let begun = || matches.iter().take_while(|one| one.start <= sample);
-            let found = begun().last().filter(|one| one.end > sample);
-            let found = found.and_then(|one| samples.binary_search(&(sample - one.distance)).ok());
+            let begun = || matches.iter().take_while(|hit| hit.start <= sample);
+            let found = begun().last().filter(|hit| hit.end > sample);
+            let found = found.and_then(|hit| samples.binary_search(&(sample - hit.distance)).ok());
             let source = found.filter(|source| series - source <= BACK_MAX);
             let source = source.unwrap_or(series.saturating_sub(1));
             let (before, after) = self.equal_around(text, samples, [source, series]);
-            for one in begun() {
-                let own = one.start.max(self.done)..one.end.min(sample - before);
-                if own.len() >= COPY_LEN_MIN && copies_no_sample(&own, one.distance, samples) {
-                    self.put_match(text, own, one.distance);
+            for hit in begun() {
+                let own = hit.start.max(self.done)..hit.end.min(sample - before);
+                if own.len() >= COPY_LEN_MIN && copies_no_sample(&own, hit.distance, samples) {
+                    self.put_match(text, own, hit.distance);
                 }
             }
             let literal_len = self.put_literals(text, sample - before);
-            (self.steps).push(Step::sample(literal_len, before, series - source, after));
+            self.steps
+                .push(Step::sample(literal_len, before, series - source, after));
             self.done = sample + SAMPLE_LEN + after;
         }
-        self.literals.extend([0; PART_LEN]);
+        self.literals.extend([0; WIDE_COPY_LEN]);
     }
 
     /// How many bytes before and after the sample of `series` can be copied with that of `source`.
@@ -138,7 +139,8 @@ impl Steps {
 
     fn put_match(&mut self, text: &[u8], mut own: Range<usize>, distance: usize) {
         while own.len() >= COPY_LEN_MIN {
-            let (literal_len, len) = (self.put_literals(text, own.start), own.len());
+            let literal_len = self.put_literals(text, own.start);
+            let len = own.len();
             let len = len.min(MATCH_LEN_MAX);
             self.steps.push(Step::text(literal_len, len, distance));
             own.start += len;
@@ -158,7 +160,7 @@ impl Steps {
     }
 }
 
-/// Whether a match of these bytes is the same in every scrape.
+/// Whether the source of a match contains no sample, so that the match is the same in every scrape.
 fn copies_no_sample(own: &Range<usize>, distance: usize, samples: &[usize]) -> bool {
     let next = samples.partition_point(|sample| sample + SAMPLE_LEN <= own.start - distance);
     own.end - distance <= samples[next]

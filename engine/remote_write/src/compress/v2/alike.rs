@@ -22,15 +22,15 @@ const HEAD_LEN_MAX: usize = 4;
 
 /// The number of series sampled to choose what to diff against: the previous series, or the same
 /// series in an earlier target's scrape.
-const TRIED: usize = 16;
+const SAMPLED_SERIES: usize = 16;
 /// The choice of what to diff against is made again after this many series.
-const TRIED_FOR: u32 = 256;
+const RESAMPLE_INTERVAL: u32 = 256;
 /// The estimated compressed size of a series whose length differs from the one it is compared with.
-const UNLIKE_COST: u32 = 24;
+const LENGTH_MISMATCH_COST: u32 = 24;
 
 /// The location of one scrape's series in the request.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) struct Row {
+pub(super) struct ScrapeLocation {
     /// The offset of the scrape's first series.
     pub(super) start: usize,
     /// The distance back to a scrape with the same layout and size, or 0 if there is none.
@@ -39,21 +39,26 @@ pub(super) struct Row {
 
 /// Compresses the encoded `series` into `sink`. `rows` lists where each scrape starts in `series`,
 /// in order.
-pub(super) fn write(sink: &mut SnappyStream, series: &mut Buffer, rows: &[Row]) {
+pub(super) fn write(sink: &mut SnappyStream, series: &mut Buffer, rows: &[ScrapeLocation]) {
     let end = series.len();
     // Use the padded buffer, because a comparison of `WINDOW` bytes may reach beyond the last
     // series.
-    let bytes = series.with_room();
-    let (mut before, mut before_len) = (0, 0);
+    let bytes = series.padded();
+    let mut before = 0;
+    let mut before_len = 0;
     let mut rows = rows.iter().peekable();
     // `distance` is how many bytes back a similar earlier scrape lies. `chosen` is the distance
     // that series are diffed at, or 0 to diff against the previous series. `left` is the number of
     // series until that choice is made again.
-    let (mut distance, mut chosen, mut left) = (0, 0, 0);
+    let mut distance = 0;
+    let mut chosen = 0;
+    let mut left = 0;
     let mut at = 0;
     while at < end {
         while let Some(row) = rows.next_if(|row| row.start <= at) {
-            (distance, chosen, left) = (row.distance, 0, 0);
+            distance = row.distance;
+            chosen = 0;
+            left = 0;
         }
         if distance > 0 && before_len > 0 {
             if left == 0 {
@@ -62,38 +67,41 @@ pub(super) fn write(sink: &mut SnappyStream, series: &mut Buffer, rows: &[Row]) 
                 } else {
                     0
                 };
-                left = TRIED_FOR;
+                left = RESAMPLE_INTERVAL;
             }
             left -= 1;
         }
         let len = length(&bytes[at..end]);
         if chosen > 0 && length(&bytes[at - chosen..end]) == len {
-            compare(sink, bytes, (at - chosen, at), len, chosen);
+            compare(sink, bytes, at - chosen, at, len, chosen);
         } else {
-            like_before(sink, bytes, (before, before_len), (at, len));
+            diff_with_previous(sink, bytes, before, before_len, at, len);
         }
-        (before, before_len) = (at, len);
+        before = at;
+        before_len = len;
         at += len;
     }
 }
 
 /// Writes a series as a diff against the previous one. Each is given as (offset, length).
 #[inline]
-fn like_before(
+fn diff_with_previous(
     sink: &mut SnappyStream,
     bytes: &[u8],
-    (before, before_len): (usize, usize),
-    (at, len): (usize, usize),
+    before: usize,
+    before_len: usize,
+    at: usize,
+    len: usize,
 ) {
     if before_len == 0 {
         sink.literal(&bytes[at..at + len]);
     } else if before_len == len {
-        compare(sink, bytes, (before, at), len, len);
+        compare(sink, bytes, before, at, len, len);
     } else {
         let shorter = len.min(before_len);
-        let equal = equal(bytes, (before, at), shorter);
+        let equal = common_prefix_len(bytes, before, at, shorter);
         if equal >= COPY_LEN_MIN || sink.match_distance() == before_len {
-            compare(sink, bytes, (before, at), equal, before_len);
+            compare(sink, bytes, before, at, equal, before_len);
         } else {
             sink.literal(&bytes[at..at + equal]);
         }
@@ -101,8 +109,14 @@ fn like_before(
         let aligned = shorter - equal;
         let own = len - equal - aligned;
         sink.literal(&bytes[at + equal..at + equal + own]);
-        let places = (before + before_len - aligned, at + len - aligned);
-        compare(sink, bytes, places, aligned, len);
+        compare(
+            sink,
+            bytes,
+            before + before_len - aligned,
+            at + len - aligned,
+            aligned,
+            len,
+        );
     }
 }
 
@@ -110,24 +124,26 @@ fn like_before(
 /// than against their predecessors.
 fn row_costs_less(bytes: &[u8], mut before: usize, mut at: usize, distance: usize) -> bool {
     let far = if distance < 1 << 16 { 3 } else { 5 };
-    let (mut near_cost, mut row_cost) = (0, 0);
-    for _ in 0..TRIED {
+    let mut near_cost = 0;
+    let mut row_cost = 0;
+    for _ in 0..SAMPLED_SERIES {
         if at == bytes.len() {
             break;
         }
         let len = length(&bytes[at..]);
-        near_cost += cost(bytes, (before, at), len, 3);
-        row_cost += cost(bytes, (at - distance, at), len, far);
-        (before, at) = (at, at + len);
+        near_cost += cost(bytes, before, at, len, 3);
+        row_cost += cost(bytes, at - distance, at, len, far);
+        before = at;
+        at += len;
     }
     row_cost < near_cost
 }
 
 /// Estimates the compressed size of the `len` bytes at `new` when diffed against those at `old`, if
 /// each match costs `copy` bytes.
-fn cost(bytes: &[u8], (old, new): (usize, usize), len: usize, copy: u32) -> u32 {
+fn cost(bytes: &[u8], old: usize, new: usize, len: usize, copy: u32) -> u32 {
     if length(&bytes[old..]) != len {
-        return UNLIKE_COST;
+        return LENGTH_MISMATCH_COST;
     }
     let mut sum = 0;
     for at in (0..len).step_by(WINDOW) {
@@ -158,12 +174,12 @@ fn length(bytes: &[u8]) -> usize {
 }
 
 /// The length of the common prefix of the bytes at `old` and at `new`, at most `len`.
-fn equal(bytes: &[u8], (old, new): (usize, usize), len: usize) -> usize {
+fn common_prefix_len(bytes: &[u8], old: usize, new: usize, len: usize) -> usize {
     let mut at = 0;
     while at < len {
-        let equal = differences(bytes, old + at, new + at).trailing_zeros() as usize;
-        at += equal;
-        if equal < WINDOW {
+        let common_prefix_len = differences(bytes, old + at, new + at).trailing_zeros() as usize;
+        at += common_prefix_len;
+        if common_prefix_len < WINDOW {
             break;
         }
     }
@@ -176,7 +192,8 @@ fn equal(bytes: &[u8], (old, new): (usize, usize), len: usize) -> usize {
 fn compare(
     sink: &mut SnappyStream,
     bytes: &[u8],
-    (old, new): (usize, usize),
+    old: usize,
+    new: usize,
     len: usize,
     distance: usize,
 ) {
@@ -188,15 +205,20 @@ fn compare(
             different |= u64::MAX << window;
         }
         // Mark the positions at which four equal bytes start, enough for a match.
-        let equal = !different;
-        let copies = equal & equal >> 1 & equal >> 2 & equal >> 3;
+        let common_prefix_len = !different;
+        let copies = common_prefix_len
+            & common_prefix_len >> 1
+            & common_prefix_len >> 2
+            & common_prefix_len >> 3;
         let mut done = 0;
         while done < window {
-            let equal = (different >> done).trailing_zeros() as usize;
-            let equal = equal.min(window - done);
-            if equal >= COPY_LEN_MIN || equal > 0 && sink.match_distance() == distance {
-                sink.copy(equal, distance);
-                done += equal;
+            let common_prefix_len = (different >> done).trailing_zeros() as usize;
+            let common_prefix_len = common_prefix_len.min(window - done);
+            if common_prefix_len >= COPY_LEN_MIN
+                || common_prefix_len > 0 && sink.match_distance() == distance
+            {
+                sink.copy(common_prefix_len, distance);
+                done += common_prefix_len;
                 if done == window {
                     break;
                 }
@@ -239,10 +261,8 @@ fn equal_bytes(old: &[u8; 16], new: &[u8; 16]) -> u16 {
     // SAFETY: x86-64 has SSE2, and both arrays have the 16 bytes that are loaded.
     unsafe {
         use std::arch::x86_64::{_mm_cmpeq_epi8, _mm_loadu_si128, _mm_movemask_epi8};
-        let (old, new) = (
-            _mm_loadu_si128(old.as_ptr().cast()),
-            _mm_loadu_si128(new.as_ptr().cast()),
-        );
+        let old = _mm_loadu_si128(old.as_ptr().cast());
+        let new = _mm_loadu_si128(new.as_ptr().cast());
         _mm_movemask_epi8(_mm_cmpeq_epi8(old, new)) as u16
     }
     #[cfg(not(target_arch = "x86_64"))]
@@ -255,7 +275,7 @@ mod tests {
     use crate::encode::wire::put_bytes;
     use proptest::prelude::*;
 
-    fn written(bytes: &[u8], rows: &[Row]) -> Vec<u8> {
+    fn written(bytes: &[u8], rows: &[ScrapeLocation]) -> Vec<u8> {
         let mut series = Buffer::default();
         series.put(bytes);
         let mut sink = SnappyStream::default();
@@ -280,9 +300,9 @@ mod tests {
             bytes.extend(end);
             let place = |(start, distance): (usize, usize)| {
                 let start = start % (bytes.len() + 1);
-                Row { start, distance: distance % (start + 1) }
+                ScrapeLocation { start, distance: distance % (start + 1) }
             };
-            let mut rows: Vec<Row> = places.into_iter().map(place).collect();
+            let mut rows: Vec<ScrapeLocation> = places.into_iter().map(place).collect();
             rows.sort_by_key(|row| row.start);
             let body = written(&bytes, &rows);
             let decoded = snap::raw::Decoder::new().decompress_vec(&body).unwrap();
@@ -309,7 +329,7 @@ mod tests {
         let mut bytes = Vec::new();
         let mut rows = Vec::new();
         for target in 0..10_u8 {
-            rows.push(Row {
+            rows.push(ScrapeLocation {
                 start: bytes.len(),
                 distance: bytes.len().min(100 * 62),
             });

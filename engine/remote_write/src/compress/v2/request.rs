@@ -1,9 +1,10 @@
 //! Builds the body of a remote write 2.0 request from scrapes.
 //!
-//! Each request has a new symbol table. Real targets differ too much for the last one to be of use.
+//! Each request has a new symbol table, because real targets differ too much for the previous table
+//! to be of use.
 
-use super::alike::{self, Row};
-use super::numbers::Numbers;
+use super::alike::{self, ScrapeLocation};
+use super::numbers::SymbolNumbers;
 use super::rewrite::sections;
 use super::series;
 use crate::compress::library::{Compression, Compressor};
@@ -24,12 +25,12 @@ const KINDS_COMPARED: usize = 16;
 /// A request that is being written.
 #[derive(Debug, Default)]
 pub(crate) struct SymbolRequest {
-    numbers: Numbers,
+    numbers: SymbolNumbers,
     /// The request's encoded `timeseries` fields.
     out: Buffer,
     snappy: SnappyStream,
     /// Where each scrape's series start in the encoded output, `out`.
-    rows: Vec<Row>,
+    rows: Vec<ScrapeLocation>,
     /// For each scrape in the request: the ID of its list of series (`Layout`), its number of
     /// samples and its size in bytes.
     kinds: Vec<(Id, u32, usize)>,
@@ -55,8 +56,15 @@ impl SymbolRequest {
         template: impl FnMut(&Arc<Block>) -> Template,
     ) -> Counts {
         let start = self.out.len();
-        let request = (&mut self.out, &mut self.numbers);
-        let counts = series::encode(request, scrape, target, range, options, template);
+        let counts = series::encode(
+            &mut self.out,
+            &mut self.numbers,
+            scrape,
+            target,
+            range,
+            options,
+            template,
+        );
         if self.out.len() == 0 {
             // An empty request is not finished, so the symbols of its targets would pile up.
             self.clear();
@@ -67,7 +75,7 @@ impl SymbolRequest {
         let like = self.kinds[latest..]
             .iter()
             .rposition(|known| *known == kind);
-        self.rows.push(Row {
+        self.rows.push(ScrapeLocation {
             start,
             distance: like.map_or(0, |index| start - self.rows[latest + index].start),
         });
@@ -120,7 +128,8 @@ pub(crate) fn compress_symbols(
         return compressor.compress(raw, compression);
     }
     let (fields, series) = sections(raw);
-    let (mut snappy, mut out) = (SnappyStream::default(), Buffer::default());
+    let mut snappy = SnappyStream::default();
+    let mut out = Buffer::default();
     out.put(series);
     append(&mut snappy, fields, compressor);
     alike::write(&mut snappy, &mut out, &[]);

@@ -138,20 +138,20 @@ impl<'a> Reader<'a> {
 
 /// Builds a request, with its own symbol table, from some series of another request.
 #[derive(Default)]
-pub(crate) struct Part {
+pub(crate) struct PartBuilder {
     symbols: Option<Symbols>,
     /// The new number of each symbol of the source request.
-    known: Vec<u32>,
+    new_numbers: Vec<u32>,
     series: Vec<u8>,
-    own: Vec<u8>,
-    inner: Vec<u8>,
+    series_buffer: Vec<u8>,
+    field_buffer: Vec<u8>,
 }
 
-impl Part {
+impl PartBuilder {
     /// Adds a series from `reader`, renumbering its symbols. Every call must pass the same reader.
     pub(crate) fn put(&mut self, reader: &Reader<'_>, series: &[u8]) {
         let symbols = self.symbols.get_or_insert_with(Symbols::new);
-        let known = &mut self.known;
+        let known = &mut self.new_numbers;
         known.resize(reader.symbols.len(), UNKNOWN);
         let mut number = |there: u32| {
             let Some(here) = known.get_mut(there as usize) else {
@@ -167,7 +167,8 @@ impl Part {
                 put_varint(out, number(there).into());
             }
         };
-        let (own, inner) = (&mut self.own, &mut self.inner);
+        let own = &mut self.series_buffer;
+        let inner = &mut self.field_buffer;
         own.clear();
         for (tag, content, whole) in fields(series) {
             inner.clear();
@@ -217,20 +218,21 @@ impl Part {
 }
 
 /// For each series, whether 1.0 can carry it. Only histograms with custom buckets do not fit.
-pub(crate) fn fit_first_version(raw: &[u8]) -> Vec<bool> {
+pub(crate) fn series_fitting_v1(raw: &[u8]) -> Vec<bool> {
     let is_custom =
         |(tag, content, _)| tag == u64::from(TAG_HISTOGRAM) && has_custom_buckets(content);
     let (_, series) = sections(raw);
     fields(series)
-        .map(|(_, one, _)| !fields(one).any(is_custom))
+        .map(|(_, message, _)| !fields(message).any(is_custom))
         .collect()
 }
 
 /// Converts a 2.0 request to 1.0, dropping the per-series metadata and start timestamps.
-pub(crate) fn as_first_version(raw: &[u8]) -> Vec<u8> {
+pub(crate) fn to_v1(raw: &[u8]) -> Vec<u8> {
     let mut reader = Reader::new(raw);
     let mut out = Vec::new();
-    let (mut own, mut inner) = (Vec::new(), Vec::new());
+    let mut own = Vec::new();
+    let mut inner = Vec::new();
     while let Some(series) = reader.next() {
         own.clear();
         reader.labels(&mut own, series);
@@ -257,8 +259,9 @@ pub(crate) fn as_first_version(raw: &[u8]) -> Vec<u8> {
 }
 
 /// Converts a 1.0 request with one sample in each series to 2.0.
-pub(crate) fn as_second_version(raw: &[u8]) -> Vec<u8> {
-    let (mut symbols, mut out) = (Symbols::new(), Vec::new());
+pub(crate) fn to_v2(raw: &[u8]) -> Vec<u8> {
+    let mut symbols = Symbols::new();
+    let mut out = Vec::new();
     for (_, series, _) in fields(raw) {
         let (mut own, rest) = references(series, &mut symbols);
         for (tag, content, whole) in fields(rest) {
@@ -279,7 +282,9 @@ pub(crate) fn as_second_version(raw: &[u8]) -> Vec<u8> {
 /// Turns the labels with which a 1.0 message begins into a field of references. Also returns the
 /// rest of the message.
 fn references<'a>(message: &'a [u8], symbols: &mut Symbols) -> (Vec<u8>, &'a [u8]) {
-    let (mut numbers, mut field, mut at) = (Vec::new(), Vec::new(), 0);
+    let mut numbers = Vec::new();
+    let mut field = Vec::new();
+    let mut at = 0;
     while let Ok((name, value)) = get_label(message, &mut at) {
         put_varint(&mut numbers, symbols.number(name).into());
         put_varint(&mut numbers, symbols.number(value).into());

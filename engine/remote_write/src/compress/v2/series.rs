@@ -3,15 +3,15 @@
 //! As in 1.0, every sample becomes one `TimeSeries` message: label references (including those of
 //! the target's labels), one sample or native histogram, exemplars and metadata.
 
-use super::numbers::{BlockNumbers, Numbers};
+use super::numbers::{BlockNumbers, SymbolNumbers};
 use super::symbols::Symbols;
 use super::{TAG_EXEMPLAR, TAG_HISTOGRAM, TAG_REFERENCES};
 use crate::compress::sink::Buffer;
 use crate::compress::template::Template;
-use crate::encode::stamp::Stamp;
+use crate::encode::stamp::SampleStamp;
 use crate::encode::wire::{TAG_SAMPLES, put_bytes, put_varint, varint_len};
 use crate::encode::{
-    Counts, ENTRIES_PER_CHECK, Options, TargetLabels, clip, sendable, tail_from, take,
+    Counts, ENTRIES_PER_CHECK, Options, TargetLabels, clip_run, sendable_exemplars, tail_from, take,
 };
 use ringscrape_wal::definition::Block;
 use ringscrape_wal::scrape::{Exemplar, OptionalColumns, STALE_NAN_BITS, Scrape};
@@ -26,7 +26,8 @@ const SAMPLE_BYTES: usize = 40;
 /// 1.0. Stops early at the size limit `Options::bytes_max`, at a sample that depends only on
 /// the scrape and not on the symbol table.
 pub(super) fn encode(
-    (out, numbers): (&mut Buffer, &mut Numbers),
+    out: &mut Buffer,
+    numbers: &mut SymbolNumbers,
     scrape: &Scrape,
     target: &TargetLabels,
     range: Range<u32>,
@@ -42,11 +43,11 @@ pub(super) fn encode(
         bytes_max => bytes_max,
     };
     let mut bytes = 0_usize;
-    let mut stamp = Stamp::new(scrape.timestamp_ms);
+    let mut stamp = SampleStamp::new(scrape.timestamp_ms);
     numbers.start_scrape(target);
     let mut at = 0_u32;
     for run in scrape.layout.runs.iter().chain(&scrape.stale) {
-        let Some((first, position, position_end)) = clip(run, &mut at, &range) else {
+        let Some((first, position, position_end)) = clip_run(run, &mut at, &range) else {
             continue;
         };
         if bytes >= bytes_max {
@@ -62,7 +63,7 @@ pub(super) fn encode(
             counts.malformed += len;
             continue;
         };
-        let mut block = numbers.of_block(&references, target);
+        let mut block = numbers.for_block(&references, target);
         let mut done = 0;
         while done < len && bytes < bytes_max {
             let part_len = (len - done).min(ENTRIES_PER_CHECK);
@@ -92,7 +93,7 @@ fn write_part(
     out: &mut Buffer,
     block: &mut BlockNumbers<'_>,
     part: &Part<'_>,
-    stamp: &mut Stamp,
+    stamp: &mut SampleStamp,
     counts: &mut Counts,
 ) {
     let scrape = part.scrape;
@@ -105,38 +106,40 @@ fn write_part(
             return;
         }
         let values = std::iter::repeat_n(STALE_NAN_BITS, len);
-        return plain(out, block, part, values, stamp, counts);
+        return write_plain(out, block, part, values, stamp, counts);
     }
     let values = scrape.values.get(part.position as usize..);
     let values = values.unwrap_or_default();
     let values = &values[..len.min(values.len())];
     counts.malformed += (len - values.len()) as u32;
     match scrape.sides.as_deref() {
-        Some(sides) => mixed(out, block, part, (values, sides), counts),
+        Some(sides) => write_mixed(out, block, part, values, sides, counts),
         None if too_old => counts.too_old += values.len() as u32,
         None => {
             let values = values.iter().map(|value| value.to_bits());
-            plain(out, block, part, values, stamp, counts);
+            write_plain(out, block, part, values, stamp, counts);
         }
     }
 }
 
 /// Writes plain float samples that all have the scrape's timestamp.
-fn plain(
+fn write_plain(
     out: &mut Buffer,
     block: &mut BlockNumbers<'_>,
     part: &Part<'_>,
     values: impl Iterator<Item = u64>,
-    stamp: &mut Stamp,
+    stamp: &mut SampleStamp,
     counts: &mut Counts,
 ) {
-    let (mut written, mut dropped) = (0, 0);
+    let mut written = 0;
+    let mut dropped = 0;
     for (index, bits) in part.entries.clone().zip(values) {
         if block.is_dropped(index) {
             dropped += 1;
             continue;
         }
-        block.put(out, index, stamp.wide(bits));
+        let (sample, len) = stamp.with_value_padded(bits);
+        block.put(out, index, sample, len);
         written += 1;
     }
     counts.relabel_dropped += dropped;
@@ -148,11 +151,12 @@ fn plain(
 }
 
 /// Writes samples that may have their own timestamps, histograms or exemplars.
-fn mixed(
+fn write_mixed(
     out: &mut Buffer,
     block: &mut BlockNumbers<'_>,
     part: &Part<'_>,
-    (values, sides): (&[f64], &OptionalColumns),
+    values: &[f64],
+    sides: &OptionalColumns,
     counts: &mut Counts,
 ) {
     let from = part.position;
@@ -161,14 +165,17 @@ fn mixed(
     let mut starts = tail_from(&sides.start_timestamps, from, |side| side.index);
     let mut histograms = tail_from(&sides.histograms, from, |side| side.index);
     let mut exemplars = tail_from(&sides.exemplars, from, |side| side.index);
-    let (mut tail, mut inner) = (Vec::with_capacity(64), Vec::new());
+    let mut tail = Vec::with_capacity(64);
+    let mut inner = Vec::new();
     for (value, offset) in values.iter().zip(0..) {
         let position = from + offset;
         let skip = take(&mut skipped, position, |index| *index).is_some();
         let explicit = take(&mut timestamps, position, |side| side.index);
         let start = take(&mut starts, position, |side| side.index);
         let histogram = take(&mut histograms, position, |side| side.index);
-        let own = exemplars.iter().take_while(|one| one.index == position);
+        let own = exemplars
+            .iter()
+            .take_while(|exemplar| exemplar.index == position);
         let (own_exemplars, rest) = exemplars.split_at(own.count());
         exemplars = rest;
         if skip {
@@ -195,12 +202,12 @@ fn mixed(
             None => put_sample(&mut tail, value.to_bits(), timestamp_ms, start_ms),
         }
         if part.options.exemplars {
-            for exemplar in sendable(own_exemplars) {
+            for exemplar in sendable_exemplars(own_exemplars) {
                 put_exemplar(&mut tail, exemplar, block.symbols, &mut inner);
                 counts.exemplars += 1;
             }
         }
-        block.put(out, index, (&tail, tail.len()));
+        block.put(out, index, &tail, tail.len());
         counts.samples += 1;
         let newest = &mut counts.timestamp_ms_newest;
         *newest = (*newest).max(timestamp_ms);

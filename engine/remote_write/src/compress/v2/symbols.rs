@@ -21,7 +21,7 @@ pub(super) struct Symbols {
     /// Symbol numbers by the hash of their string.
     numbers: AHashMap<u64, u32>,
     /// Symbol numbers of strings whose hash collides with another symbol's.
-    others: AHashMap<Box<str>, u32>,
+    colliding: AHashMap<Box<str>, u32>,
 }
 
 impl Default for Symbols {
@@ -36,7 +36,7 @@ impl Symbols {
             fields: Vec::new(),
             symbols: Vec::new(),
             numbers: AHashMap::new(),
-            others: AHashMap::new(),
+            colliding: AHashMap::new(),
         };
         new.clear();
         new
@@ -47,7 +47,7 @@ impl Symbols {
         self.fields.clear();
         self.symbols.clear();
         self.numbers.clear();
-        self.others.clear();
+        self.colliding.clear();
         self.number("");
     }
 
@@ -58,21 +58,21 @@ impl Symbols {
 
     /// Interns `text` and returns its symbol number.
     pub(super) fn number(&mut self, text: &str) -> u32 {
-        self.hashed(xxh3_64(text.as_bytes()), text)
+        self.number_with_hash(xxh3_64(text.as_bytes()), text)
     }
 
     /// Like `number`, with a precomputed hash.
-    fn hashed(&mut self, hash: u64, text: &str) -> u32 {
+    fn number_with_hash(&mut self, hash: u64, text: &str) -> u32 {
         if let Some(number) = self.numbers.get(&hash).copied() {
             let known = self.symbols[number as usize];
             if self.fields[known.start as usize..known.end as usize] == *text.as_bytes() {
                 return number;
             }
-            if let Some(number) = self.others.get(text).copied() {
+            if let Some(number) = self.colliding.get(text).copied() {
                 return number;
             }
             let number = self.add(text);
-            self.others.insert(text.into(), number);
+            self.colliding.insert(text.into(), number);
             return number;
         }
         let number = self.add(text);
@@ -100,11 +100,11 @@ mod tests {
     fn texts_have_one_number_also_if_their_hashes_are_equal() {
         let mut symbols = Symbols::new();
         assert_eq!(symbols.number(""), 0);
-        assert_eq!(symbols.hashed(7, "a"), 1);
-        assert_eq!(symbols.hashed(7, "b"), 2);
-        assert_eq!(symbols.hashed(7, "a"), 1);
-        assert_eq!(symbols.hashed(7, "b"), 2);
-        assert_eq!(symbols.hashed(7, ""), 3, "a third one");
+        assert_eq!(symbols.number_with_hash(7, "a"), 1);
+        assert_eq!(symbols.number_with_hash(7, "b"), 2);
+        assert_eq!(symbols.number_with_hash(7, "a"), 1);
+        assert_eq!(symbols.number_with_hash(7, "b"), 2);
+        assert_eq!(symbols.number_with_hash(7, ""), 3, "a third one");
         assert_eq!(symbols.fields(), b"\x22\x00\x22\x01a\x22\x01b\x22\x00");
         symbols.clear();
         assert_eq!(symbols.fields(), b"\x22\x00");

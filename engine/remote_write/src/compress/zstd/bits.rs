@@ -3,7 +3,7 @@
 //! zstd's entropy decoders read such a stream backwards, starting from a final marker bit.
 
 /// A bit stream being written to `out` at offset `at`.
-pub(super) struct Bits<'a> {
+pub(super) struct BitWriter<'a> {
     out: &'a mut [u8],
     at: u32,
     word: u64,
@@ -12,9 +12,9 @@ pub(super) struct Bits<'a> {
 }
 
 /// How many bytes a flush may overwrite after the end of the stream.
-pub(super) const ROOM: usize = 8;
+pub(super) const SLACK_BYTES: usize = 8;
 
-impl<'a> Bits<'a> {
+impl<'a> BitWriter<'a> {
     pub(super) fn new(out: &'a mut [u8], at: usize) -> Self {
         Self {
             out,

@@ -18,12 +18,12 @@ pub(crate) struct Sequence {
 /// The shortest match that can be written.
 const MATCH_LEN_MIN: u32 = 3;
 
-/// The most extra bits that a `Coded` holds itself.
+/// The most extra bits that a `CodedSequence` holds itself.
 pub(super) const EXTRA_LEN_MAX: u8 = 30;
 
 /// A sequence as its literal length, offset and match length codes, and their extra bits.
 #[derive(Debug, Clone, Copy, Default)]
-pub(super) struct Coded {
+pub(super) struct CodedSequence {
     pub(super) literal: u8,
     pub(super) matched: u8,
     pub(super) offset: u8,
@@ -32,7 +32,7 @@ pub(super) struct Coded {
     pub(super) extra: u32,
 }
 
-impl Coded {
+impl CodedSequence {
     /// Adds the codes to the counts for literal lengths, offsets and match lengths.
     #[inline(always)]
     fn count(&self, [literals, offsets, matches]: &mut [Counts; 3]) {
@@ -59,9 +59,11 @@ impl RepeatOffsets {
     #[inline(always)]
     fn offset(&mut self, distance: u32, literal_len: u32) -> u32 {
         let [first, second, third] = self.0;
-        // With no literals the first cannot be named, and the values 1 and 2 mean the others.
+        // With no literals, the first repeat offset cannot be named, and the values 1 and 2 mean
+        // the second and the third.
         let shift = u32::from(literal_len != 0);
-        let (value, kept) = (select(distance == third, 2 + shift, distance + 3), second);
+        let value = select(distance == third, 2 + shift, distance + 3);
+        let kept = second;
         let (value, kept) = select(distance == second, (1 + shift, third), (value, kept));
         let is_first = distance == select(literal_len != 0, first, 0);
         self.0 = [
@@ -87,7 +89,8 @@ const fn table<const N: usize>(plain: usize, extra: &[u8]) -> [LengthCode; N] {
         code: 0,
         extra_len: 0,
     }; N];
-    let (mut len, mut code) = (0, 0);
+    let mut len = 0;
+    let mut code = 0;
     while len < N {
         let extra_len = if code < plain { 0 } else { extra[code - plain] };
         all[len] = LengthCode {
@@ -120,54 +123,59 @@ fn length_code(len: u32, table: &[LengthCode], shift: u8) -> LengthCode {
 /// Codes a sequence into `out`, and counts its codes. Long extra bits are appended to `long`.
 #[inline(always)]
 pub(super) fn code(
-    one: &Sequence,
+    sequence: &Sequence,
     latest: &mut RepeatOffsets,
-    (out, long): (&mut Coded, &mut Vec<u64>),
+    out: &mut CodedSequence,
+    long: &mut Vec<u64>,
     counts: &mut [Counts; 3],
 ) {
-    let offset = latest.offset(one.distance, one.literal_len);
-    let match_len = one.match_len - MATCH_LEN_MIN;
+    let offset = latest.offset(sequence.distance, sequence.literal_len);
+    let match_len = sequence.match_len - MATCH_LEN_MIN;
     // The usual sequence has no extra bits for its literal length, and at most 8 for its match's.
-    if one.literal_len < PLAIN_LITERAL_LENS as u32
+    if sequence.literal_len < PLAIN_LITERAL_LENS as u32
         && offset < 1 << (EXTRA_LEN_MAX - 8)
         && let Some(matched) = MATCH_CODES.get(match_len as usize)
     {
         let offset_len = offset_code(offset);
-        *out = Coded {
-            literal: one.literal_len as u8,
+        *out = CodedSequence {
+            literal: sequence.literal_len as u8,
             matched: matched.code,
             offset: offset_len,
             extra_len: matched.extra_len + offset_len,
-            extra: low(offset, offset_len) << matched.extra_len | low(match_len, matched.extra_len),
+            extra: low_bits(offset, offset_len) << matched.extra_len
+                | low_bits(match_len, matched.extra_len),
         };
         return out.count(counts);
     }
-    code_any(one, offset, (out, long), counts);
+    code_any(sequence, offset, out, long, counts);
 }
 
 #[cold]
 #[inline(never)]
 fn code_any(
-    one: &Sequence,
+    sequence: &Sequence,
     offset: u32,
-    (out, long): (&mut Coded, &mut Vec<u64>),
+    out: &mut CodedSequence,
+    long: &mut Vec<u64>,
     counts: &mut [Counts; 3],
 ) {
-    let match_len = one.match_len - MATCH_LEN_MIN;
-    let literal = length_code(one.literal_len, &LITERAL_CODES, 19);
+    let match_len = sequence.match_len - MATCH_LEN_MIN;
+    let literal = length_code(sequence.literal_len, &LITERAL_CODES, 19);
     let matched = length_code(match_len, &MATCH_CODES, 36);
-    let (mut extra, mut extra_len) = (0, 0);
+    let mut extra = 0;
+    let mut extra_len = 0;
     for (number, len) in [
         (offset, offset_code(offset)),
         (match_len, matched.extra_len),
-        (one.literal_len, literal.extra_len),
+        (sequence.literal_len, literal.extra_len),
     ] {
-        (extra, extra_len) = (extra << len | u64::from(low(number, len)), extra_len + len);
+        extra = extra << len | u64::from(low_bits(number, len));
+        extra_len += len;
     }
     if extra_len > EXTRA_LEN_MAX {
         long.push(std::mem::replace(&mut extra, long.len() as u64));
     }
-    *out = Coded {
+    *out = CodedSequence {
         literal: literal.code,
         matched: matched.code,
         offset: offset_code(offset),
@@ -177,13 +185,13 @@ fn code_any(
     out.count(counts);
 }
 
-/// This is `ilog2`, which would become an instruction that is slow on AMD's CPUs.
+/// Computes `ilog2` without the instruction that it would compile to, which is slow on AMD's CPUs.
 #[inline(always)]
 fn offset_code(offset: u32) -> u8 {
     (u32::BITS - (offset >> 1).leading_zeros()) as u8
 }
 
 #[inline(always)]
-fn low(number: u32, len: u8) -> u32 {
+fn low_bits(number: u32, len: u8) -> u32 {
     number & ((1 << len) - 1)
 }

@@ -46,7 +46,7 @@ pub(super) fn entropy(counts: &[u32]) -> u64 {
 
 /// The cost of coding the symbols in `counts` with the ideal code for the distribution `known`,
 /// which must include all of them.
-pub(super) fn of(counts: &[u32], known: &[u32]) -> u64 {
+pub(super) fn cross_entropy(counts: &[u32], known: &[u32]) -> u64 {
     let log_total = log2(known.iter().sum()).unwrap_or(0);
     let cost = |(count, known): (&u32, &u32)| {
         let log = log2(*known).unwrap_or(0);

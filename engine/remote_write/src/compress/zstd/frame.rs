@@ -20,7 +20,7 @@ const BLOCK_CODED: usize = 2;
 pub(super) struct FrameCoder {
     literals: LiteralsCoder,
     sequences: SequencesCoder,
-    /// The frame, followed by spare room.
+    /// The frame, followed by spare capacity.
     out: Vec<u8>,
     /// The number of bytes written to `out`, or 0 if no frame is open.
     at: usize,
@@ -49,7 +49,7 @@ impl FrameCoder {
             return;
         }
         let start = self.begin(2 * literals.len() + 16 * sequences.len() + 4 * HEAD_LEN_MAX);
-        let latest = self.sequences.latest();
+        let latest = self.sequences.repeat_offsets();
         let end = self.sections(sequences, literals, start);
         if end - start < len {
             self.end(BLOCK_CODED, end);
@@ -121,9 +121,9 @@ impl FrameCoder {
 
     /// Reserves space for a block of at most `len` bytes. Returns the offset of its content.
     fn begin(&mut self, len: usize) -> usize {
-        let room = self.at + START.len() + 4 + BLOCK_HEAD_LEN + len;
-        if self.out.len() < room {
-            self.out.resize(room, 0);
+        let capacity = self.at + START.len() + 4 + BLOCK_HEAD_LEN + len;
+        if self.out.len() < capacity {
+            self.out.resize(capacity, 0);
         }
         if self.at == 0 {
             self.literals.start();
@@ -150,7 +150,8 @@ pub(super) fn append(out: &mut Vec<u8>, sequences: &[Sequence], mut literals: &[
         let (own, rest) = literals.split_at(sequence.literal_len as usize);
         out.extend_from_slice(own);
         literals = rest;
-        let (mut len, distance) = (sequence.match_len as usize, sequence.distance as usize);
+        let mut len = sequence.match_len as usize;
+        let distance = sequence.distance as usize;
         while len > 0 {
             let part = len.min(distance);
             let from = out.len() - distance;

@@ -2,7 +2,7 @@
 //!
 //! Source: RFC 8878, section 4.1; J. Duda, "Asymmetric numeral systems".
 
-use super::bits::Bits;
+use super::bits::BitWriter;
 use super::cost;
 
 /// The size of the largest alphabet (match length codes), rounded up to a power of two.
@@ -16,12 +16,12 @@ const MODE_SINGLE: u8 = 1;
 const MODE_FSE: u8 = 2;
 /// The smallest accuracy log that a table description can express.
 const LOG_MIN: u32 = 5;
-/// Leaves five bits, so that the compiler knows the result to be a valid length of a shift.
+/// This shift leaves five bits, so that the compiler knows the result to be a valid shift length.
 const BITS_SHIFT: u32 = 27;
 
 /// The state transition for encoding one symbol.
 #[derive(Debug, Clone, Copy, Default)]
-struct Change {
+struct Transition {
     /// Adding this to the state gives the number of bits to write, shifted by `BITS_SHIFT`.
     bits: u32,
     /// To get the index of the next state in `Fse::states`, shift the written bits out of the
@@ -33,7 +33,7 @@ struct Change {
 #[derive(Debug, Clone)]
 pub(super) struct Fse {
     log: u32,
-    changes: [Change; SYMBOLS_MAX],
+    transitions: [Transition; SYMBOLS_MAX],
     /// The next states, grouped by symbol. Each symbol has as many states as its normalised count
     /// in `shares`.
     states: [u16; STATES_MAX],
@@ -58,17 +58,18 @@ impl Fse {
         // Use at least twice as many states as symbols, or rare symbols would cost too much.
         let log = (total.ilog2() + 1).max(present.ilog2() + 2);
         let log = log.clamp(LOG_MIN, log_max);
-        divide(counts, 1 << log, &mut shares);
+        normalise(counts, 1 << log, &mut shares);
         let description = describe(&shares, log);
         Self::of_shares(shares, log, description)
     }
 
     fn of_shares(shares: [u16; SYMBOLS_MAX], log: u32, description: Vec<u8>) -> Self {
         let size = 1_usize << log;
-        let mut changes = [Change::default(); SYMBOLS_MAX];
+        let mut transitions = [Transition::default(); SYMBOLS_MAX];
         let mut places = [0_u16; SYMBOLS_MAX];
         let mut symbols = [0_u8; STATES_MAX];
-        let (mut first, mut at) = (0, 0);
+        let mut first = 0;
+        let mut at = 0;
         let step = size / 2 + size / 8 + 3;
         for (symbol, share) in shares
             .into_iter()
@@ -78,7 +79,7 @@ impl Fse {
             // Encoding a symbol shifts out low bits of the state until the remainder is in
             // `share..2 * share`, where `share` is the symbol's normalised count.
             let bits_max = log - u32::from(share).ilog2();
-            changes[symbol] = Change {
+            transitions[symbol] = Transition {
                 bits: (bits_max << BITS_SHIFT).wrapping_sub(u32::from(share) << bits_max),
                 place: i32::from(first) - i32::from(share),
             };
@@ -97,7 +98,7 @@ impl Fse {
         }
         Self {
             log,
-            changes,
+            transitions,
             states,
             shares,
             description,
@@ -123,7 +124,7 @@ impl Fse {
     }
 
     /// What encoding `symbol` costs, in bits with `cost::SHIFT` fractional bits. `None` if the
-    /// table lacks it.
+    /// table cannot encode it.
     pub(super) fn cost(&self, symbol: usize) -> Option<u32> {
         Some((self.log << cost::SHIFT) - cost::log2(self.shares[symbol].into())?)
     }
@@ -133,14 +134,14 @@ impl Fse {
     #[inline]
     pub(super) fn first(&self, symbol: u8) -> u32 {
         let symbol = usize::from(symbol) % SYMBOLS_MAX;
-        let place = self.changes[symbol].place + i32::from(self.shares[symbol]);
+        let place = self.transitions[symbol].place + i32::from(self.shares[symbol]);
         u32::from(self.states[place as usize % STATES_MAX])
     }
 
     /// Encodes `symbol`: writes the low bits of `state` and returns the new state.
     #[inline(always)]
-    pub(super) fn next(&self, state: u32, symbol: u8, bits: &mut Bits<'_>) -> u32 {
-        let change = self.changes[usize::from(symbol) % SYMBOLS_MAX];
+    pub(super) fn next(&self, state: u32, symbol: u8, bits: &mut BitWriter<'_>) -> u32 {
+        let change = self.transitions[usize::from(symbol) % SYMBOLS_MAX];
         let len = state.wrapping_add(change.bits) >> BITS_SHIFT;
         bits.put(u64::from(state & ((1 << len) - 1)), len);
         let place = (state >> len) as i32 + change.place;
@@ -148,14 +149,14 @@ impl Fse {
     }
 
     /// Writes the final state, which the decoder reads first.
-    pub(super) fn end(&self, state: u32, bits: &mut Bits<'_>) {
+    pub(super) fn end(&self, state: u32, bits: &mut BitWriter<'_>) {
         bits.put(u64::from(state) - (1 << self.log), self.log);
     }
 }
 
 /// Normalises `counts` into `shares` that sum to `size`, with at least 1 for each symbol that
 /// occurs.
-fn divide(counts: &Counts, size: u32, shares: &mut [u16; SYMBOLS_MAX]) {
+fn normalise(counts: &Counts, size: u32, shares: &mut [u16; SYMBOLS_MAX]) {
     let total: u64 = counts.iter().map(|count| u64::from(*count)).sum();
     let mut left = size as i32;
     for (share, count) in shares.iter_mut().zip(counts) {
@@ -180,8 +181,8 @@ fn divide(counts: &Counts, size: u32, shares: &mut [u16; SYMBOLS_MAX]) {
 
 /// Encodes the FSE table description. Source: RFC 8878, section 4.1.1.
 fn describe(shares: &[u16; SYMBOLS_MAX], log: u32) -> Vec<u8> {
-    let mut out = vec![0; 2 * SYMBOLS_MAX + super::bits::ROOM];
-    let mut bits = Bits::new(&mut out, 0);
+    let mut out = vec![0; 2 * SYMBOLS_MAX + super::bits::SLACK_BYTES];
+    let mut bits = BitWriter::new(&mut out, 0);
     bits.put(u64::from(log - LOG_MIN), 4);
     let mut left = 1_u32 << log;
     let mut symbol = 0;

@@ -3,7 +3,7 @@
 //! Source: RFC 8878, section 4.2; D. Huffman, "A Method for the Construction of Minimum-Redundancy
 //! Codes".
 
-use super::bits::{Bits, ROOM};
+use super::bits::{BitWriter, SLACK_BYTES};
 use super::cost;
 use super::fse::{self, Fse};
 
@@ -16,7 +16,7 @@ const WEIGHTS_LOG_MAX: u32 = 6;
 /// The most bytes of a tree description.
 const DESCRIPTION_LEN_MAX: usize = 128;
 
-/// A Huffman code. Every byte has one, so that it can serve later literals too.
+/// A Huffman table. Every byte has a code, so that the table can be reused for later literals.
 #[derive(Debug, Clone)]
 pub(super) struct Huffman {
     codes: [u16; 256],
@@ -63,11 +63,11 @@ impl Huffman {
         u64::from(bits) << cost::SHIFT
     }
 
-    /// Encodes `bytes` as one stream at `at`, and returns its end. `out` must have room for
-    /// `bytes.len() * 11 / 8 + ROOM` bytes.
+    /// Encodes `bytes` as one stream at `at`, and returns its end. `out` must have space for
+    /// `bytes.len() * 11 / 8 + SLACK_BYTES` bytes.
     #[inline(always)]
     pub(super) fn stream(&self, bytes: &[u8], out: &mut [u8], at: usize) -> usize {
-        let mut bits = Bits::new(out, at);
+        let mut bits = BitWriter::new(out, at);
         // Five Huffman codes take at most 55 bits, so they can be written between two flushes of
         // the bit writer.
         let (first, parts) = bytes.as_rchunks::<5>();
@@ -79,7 +79,7 @@ impl Huffman {
     }
 
     #[inline(always)]
-    fn put(&self, bytes: &[u8], bits: &mut Bits<'_>) {
+    fn put(&self, bytes: &[u8], bits: &mut BitWriter<'_>) {
         for byte in bytes.iter().rev().map(|byte| usize::from(*byte)) {
             bits.put(self.codes[byte].into(), self.lens[byte].into());
         }
@@ -89,10 +89,13 @@ impl Huffman {
 
 /// Each byte's code length.
 fn lens(counts: &Counts) -> [u8; 256] {
-    // A lower count would give a code that is too long. Most bytes have one, and need no sorting.
+    // A count below this floor would give a code that is too long. Most bytes are at the floor, and
+    // need no sorting.
     let mut floor = (counts.iter().sum::<u32>() >> LEN_MAX) + 1;
     // Each leaf is `count << 8 | byte`, so that sorting orders the leaves by count.
-    let (mut leaves, mut rare, mut frequent) = ([0; 256], 0, 256);
+    let mut leaves = [0; 256];
+    let mut rare = 0;
+    let mut frequent = 256;
     for (count, byte) in counts.iter().zip(0..) {
         let is_rare = *count <= floor;
         frequent -= usize::from(!is_rare);
@@ -125,7 +128,8 @@ fn depths(leaves: &[u32]) -> [u8; 256] {
     // because each new node joins the two smallest.
     let mut joined = [u32::MAX; 257];
     let mut parents = [0_u8; 512];
-    let (mut leaf, mut next) = (0, 0);
+    let mut leaf = 0;
+    let mut next = 0;
     for parent in 0..len - 1 {
         let mut sum = 0;
         for _ in 0..2 {
@@ -167,8 +171,8 @@ fn describe(weights: &[u8]) -> Option<Vec<u8>> {
     let mut out = vec![0];
     out.extend_from_slice(fse.description());
     let at = out.len();
-    out.resize(at + weights.len() + 2 * ROOM, 0);
-    let mut bits = Bits::new(&mut out, at);
+    out.resize(at + weights.len() + 2 * SLACK_BYTES, 0);
+    let mut bits = BitWriter::new(&mut out, at);
     let mut states = [0; 2];
     for (index, weight) in weights.iter().enumerate().rev() {
         let state = &mut states[index % 2];

@@ -2,7 +2,7 @@
 //!
 //! Source: RFC 8878, section 3.1.1.3.1.
 
-use super::bits::ROOM;
+use super::bits::SLACK_BYTES;
 use super::cost;
 use super::huffman::{Counts, Huffman};
 
@@ -14,15 +14,15 @@ const LEN_MIN: usize = 32;
 /// Sections with at least this many literals use four streams, which can be decoded in parallel.
 const STREAMS_LEN_MIN: usize = 256;
 /// The length and number of the chunks sampled to check whether the Huffman table still fits.
-const LOOK_LEN: usize = 64;
-const LOOKS: usize = 32;
+const SAMPLE_CHUNK_LEN: usize = 64;
+const SAMPLE_CHUNKS: usize = 32;
 /// The maximum number of blocks that are written without checking the Huffman table against a
 /// sample of their literals, once the table has proved good.
-const TRUST_MAX: usize = 15;
-/// The weight that a newly sampled byte gets in the byte counts. Older counts decay by `1 /
-/// SEEN_PARTS` each time the literals are sampled.
-const SEEN_UNIT: u32 = 8;
-const SEEN_PARTS: u32 = 8;
+const UNCHECKED_BLOCKS_MAX: usize = 15;
+/// The weight that a newly sampled byte gets in the byte counts. Older counts decay by one part in
+/// `DECAY_DIVISOR` each time the literals are sampled.
+const SAMPLE_WEIGHT: u32 = 8;
+const DECAY_DIVISOR: u32 = 8;
 /// A new Huffman table must save this many bytes to be worth building. For a small block,
 /// down to a quarter will do.
 const REBUILD_GAIN_BYTES: u64 = 256;
@@ -31,31 +31,31 @@ pub(super) const HEAD_LEN_MAX: usize = 256;
 
 /// The adaptive Huffman table, and the statistics for replacing it.
 #[derive(Debug)]
-struct Current {
+struct AdaptiveTable {
     huffman: Option<Huffman>,
     /// Whether the latest literals were stored raw because Huffman coding did not save space.
     is_raw: bool,
     /// Byte counts of the sampled literals, weighted towards the recent ones.
-    seen: Counts,
+    byte_counts: Counts,
     /// How many times in a row sampling the literals found no better table.
-    looks: usize,
+    good_checks: usize,
     /// How many more literal bytes may be written before sampling again.
-    trusted: usize,
+    unchecked_bytes_left: usize,
 }
 
-impl Default for Current {
+impl Default for AdaptiveTable {
     fn default() -> Self {
         Self {
             huffman: None,
             is_raw: false,
-            seen: [0; 256],
-            looks: 0,
-            trusted: 0,
+            byte_counts: [0; 256],
+            good_checks: 0,
+            unchecked_bytes_left: 0,
         }
     }
 }
 
-impl Current {
+impl AdaptiveTable {
     /// Whether the current Huffman table is nearly as good as a new one. `counts` holds the byte
     /// counts of every `step`-th chunk of the literals.
     fn is_good(&self, counts: &Counts, step: usize, is_described: bool) -> bool {
@@ -63,25 +63,29 @@ impl Current {
             return false;
         };
         let own = if is_described { 0 } else { self.description() };
-        huffman.cost(counts) * step as u64 + own <= self.enough(counts, step)
+        huffman.cost(counts) * step as u64 + own <= self.cost_threshold(counts, step)
     }
 
     /// Builds a new Huffman table in which every byte has a code. `counts` holds the byte counts of
     /// every `step`-th chunk of the literals. The table is built from the long-term byte counts if
     /// that encodes these literals well enough, and otherwise from `counts` alone.
-    fn renew(&mut self, counts: &Counts, step: usize) {
-        let with_rare = |seen: &Counts| seen.map(|seen| seen.max(SEEN_UNIT / 2));
-        let enough = self.enough(counts, step);
-        let mut seen = with_rare(&self.seen);
-        if cost::of(counts, &seen) * step as u64 > enough - enough / 32 {
-            seen = *counts;
+    fn rebuild(&mut self, counts: &Counts, step: usize) {
+        let with_rare = |byte_counts: &Counts| {
+            byte_counts.map(|byte_counts| byte_counts.max(SAMPLE_WEIGHT / 2))
+        };
+        let cost_threshold = self.cost_threshold(counts, step);
+        let mut byte_counts = with_rare(&self.byte_counts);
+        if cost::cross_entropy(counts, &byte_counts) * step as u64
+            > cost_threshold - cost_threshold / 32
+        {
+            byte_counts = *counts;
         }
-        self.huffman = Huffman::new(&seen);
+        self.huffman = Huffman::new(&byte_counts);
     }
 
     /// The coded size up to which the current Huffman table is kept, because building a new one
     /// would not pay off.
-    fn enough(&self, counts: &Counts, step: usize) -> u64 {
+    fn cost_threshold(&self, counts: &Counts, step: usize) -> u64 {
         let own = cost::entropy(counts) * step as u64 + self.description();
         let rebuild_gain = (REBUILD_GAIN_BYTES * 8) << cost::SHIFT;
         let rebuild_gain = (own / 6).clamp(rebuild_gain / 4, rebuild_gain);
@@ -95,17 +99,17 @@ impl Current {
 
     /// Adds the byte counts of newly sampled literals to the long-term counts, whose older part
     /// decays.
-    fn see(&mut self, counts: &Counts) {
-        for (seen, count) in self.seen.iter_mut().zip(counts) {
-            *seen = *seen - *seen / SEEN_PARTS + count * SEEN_UNIT;
+    fn add_sample(&mut self, counts: &Counts) {
+        for (byte_counts, count) in self.byte_counts.iter_mut().zip(counts) {
+            *byte_counts = *byte_counts - *byte_counts / DECAY_DIVISOR + count * SAMPLE_WEIGHT;
         }
     }
 
     /// After writing `len` literals, sets how many more may be written before the Huffman table is
     /// checked again. `is_new` means that the way of encoding the literals has just changed.
-    fn written(&mut self, len: usize, is_raw: bool, is_new: bool) {
-        self.looks = if is_new { 0 } else { self.looks + 1 };
-        self.trusted = len * self.looks.min(TRUST_MAX);
+    fn note_written(&mut self, len: usize, is_raw: bool, is_new: bool) {
+        self.good_checks = if is_new { 0 } else { self.good_checks + 1 };
+        self.unchecked_bytes_left = len * self.good_checks.min(UNCHECKED_BLOCKS_MAX);
         self.is_raw = is_raw;
     }
 }
@@ -113,7 +117,7 @@ impl Current {
 /// Writes the literals sections of successive blocks.
 #[derive(Debug, Default)]
 pub(super) struct LiteralsCoder {
-    current: Current,
+    current: AdaptiveTable,
     /// Whether the open frame has the current Huffman table, so that later blocks can reuse it.
     is_described: bool,
 }
@@ -124,33 +128,34 @@ impl LiteralsCoder {
         self.is_described = false;
     }
 
-    /// Writes a literals section at `at` and returns its end. `out` must have room for two bytes
+    /// Writes a literals section at `at` and returns its end. `out` must have space for two bytes
     /// per literal plus `HEAD_LEN_MAX`.
     #[inline(always)]
     pub(super) fn write(&mut self, literals: &[u8], out: &mut [u8], at: usize) -> usize {
         if literals.len() < LEN_MIN {
             return raw(literals, out, at);
         }
-        let (current, is_described) = (&mut self.current, &mut self.is_described);
-        let is_trusted = current.trusted >= literals.len();
-        current.trusted = current.trusted.saturating_sub(literals.len());
+        let current = &mut self.current;
+        let is_described = &mut self.is_described;
+        let is_trusted = current.unchecked_bytes_left >= literals.len();
+        current.unchecked_bytes_left = current.unchecked_bytes_left.saturating_sub(literals.len());
         if is_trusted && current.is_raw {
             return raw(literals, out, at);
         }
         if is_trusted && let Some(end) = coded(is_described, current, literals, out, at) {
             return end;
         }
-        let step = (literals.len() / (LOOK_LEN * LOOKS)).max(1);
-        let looked = counts(literals.chunks(LOOK_LEN).step_by(step));
-        let is_good = current.is_good(&looked, step, *is_described);
-        current.see(&looked);
+        let step = (literals.len() / (SAMPLE_CHUNK_LEN * SAMPLE_CHUNKS)).max(1);
+        let sampled = counts(literals.chunks(SAMPLE_CHUNK_LEN).step_by(step));
+        let is_good = current.is_good(&sampled, step, *is_described);
+        current.add_sample(&sampled);
         if !is_good {
-            current.renew(&looked, step);
+            current.rebuild(&sampled, step);
             *is_described = false;
         }
         let end = coded(is_described, current, literals, out, at);
         let is_new = end.is_none() != current.is_raw || (!is_good && end.is_some());
-        current.written(literals.len(), end.is_none(), is_new);
+        current.note_written(literals.len(), end.is_none(), is_new);
         end.unwrap_or_else(|| raw(literals, out, at))
     }
 }
@@ -159,12 +164,13 @@ impl LiteralsCoder {
 #[inline(always)]
 fn coded(
     described: &mut bool,
-    current: &Current,
+    current: &AdaptiveTable,
     literals: &[u8],
     out: &mut [u8],
     at: usize,
 ) -> Option<usize> {
-    let (huffman, is_described) = (current.huffman.as_ref()?, *described);
+    let huffman = current.huffman.as_ref()?;
+    let is_described = *described;
     let len = literals.len();
     // The header holds the raw and the compressed size, in `bits` bits each.
     let (format, bits, head_len) = match len {
@@ -247,7 +253,7 @@ fn counts<'a>(pieces: impl IntoIterator<Item = &'a [u8]>) -> Counts {
     sum
 }
 
-const _: () = assert!(ROOM < HEAD_LEN_MAX);
+const _: () = assert!(SLACK_BYTES < HEAD_LEN_MAX);
 
 #[cfg(test)]
 mod tests {

@@ -2,8 +2,8 @@
 //!
 //! Source: RFC 8878, sections 3.1.1.3.2 and 3.1.1.5.
 
-use super::bits::Bits;
-use super::codes::{Coded, EXTRA_LEN_MAX, RepeatOffsets, Sequence, code};
+use super::bits::BitWriter;
+use super::codes::{CodedSequence, EXTRA_LEN_MAX, RepeatOffsets, Sequence, code};
 use super::fse::{Fse, SYMBOLS_MAX};
 use super::tables::Tables;
 
@@ -14,27 +14,27 @@ const LOGS_MAX: [u32; 3] = [9, 8, 9];
 #[derive(Debug, Default)]
 pub(super) struct SequencesCoder {
     tables: [Tables; 3],
-    latest: RepeatOffsets,
-    coded: Vec<Coded>,
+    repeat_offsets: RepeatOffsets,
+    coded: Vec<CodedSequence>,
     /// The extra bits that are too long for `coded`.
-    long: Vec<u64>,
+    long_extras: Vec<u64>,
     head: Vec<u8>,
 }
 
 impl SequencesCoder {
     /// Begins a frame.
     pub(super) fn start(&mut self) {
-        self.latest = RepeatOffsets::default();
+        self.repeat_offsets = RepeatOffsets::default();
         self.forget();
     }
 
-    pub(super) fn latest(&self) -> RepeatOffsets {
-        self.latest
+    pub(super) fn repeat_offsets(&self) -> RepeatOffsets {
+        self.repeat_offsets
     }
 
     /// Rolls back a discarded block: restores the repeat offsets and marks all tables as unwritten.
     pub(super) fn undo(&mut self, latest: RepeatOffsets) {
-        self.latest = latest;
+        self.repeat_offsets = latest;
         self.forget();
     }
 
@@ -42,7 +42,7 @@ impl SequencesCoder {
         self.tables.iter_mut().for_each(Tables::forget);
     }
 
-    /// Writes a section of at least one sequence at `at` and returns its end. `out` must have room
+    /// Writes a section of at least one sequence at `at` and returns its end. `out` must have space
     /// for 16 bytes per sequence plus 512.
     #[inline(always)]
     pub(super) fn write(&mut self, sequences: &[Sequence], out: &mut [u8], at: usize) -> usize {
@@ -50,14 +50,21 @@ impl SequencesCoder {
         put_count(sequences.len(), &mut self.head);
         let mut counts = [[0; SYMBOLS_MAX]; 3];
         if self.coded.len() < sequences.len() {
-            self.coded.resize(sequences.len(), Coded::default());
+            self.coded.resize(sequences.len(), CodedSequence::default());
         }
-        let (coded, mut latest) = (&mut self.coded[..sequences.len()], self.latest);
-        self.long.clear();
-        for (coded, one) in coded.iter_mut().zip(sequences) {
-            code(one, &mut latest, (coded, &mut self.long), &mut counts);
+        let coded = &mut self.coded[..sequences.len()];
+        let mut latest = self.repeat_offsets;
+        self.long_extras.clear();
+        for (coded, sequence) in coded.iter_mut().zip(sequences) {
+            code(
+                sequence,
+                &mut latest,
+                coded,
+                &mut self.long_extras,
+                &mut counts,
+            );
         }
-        self.latest = latest;
+        self.repeat_offsets = latest;
         let modes = self.head.len();
         self.head.push(0);
         for (index, tables) in self.tables.iter_mut().enumerate() {
@@ -67,9 +74,10 @@ impl SequencesCoder {
         let start = at + self.head.len();
         out[at..start].copy_from_slice(&self.head);
         stream(
-            (coded, &self.long),
+            coded,
+            &self.long_extras,
             self.tables.each_ref().map(Tables::chosen),
-            Bits::new(out, start),
+            BitWriter::new(out, start),
         )
     }
 }
@@ -90,20 +98,21 @@ fn put_count(count: usize, out: &mut Vec<u8>) {
 /// lengths. Returns the end offset.
 #[inline(always)]
 fn stream(
-    (coded, long): (&[Coded], &[u64]),
+    coded: &[CodedSequence],
+    long: &[u64],
     [literals, offsets, matches]: [&Fse; 3],
-    mut bits: Bits<'_>,
+    mut bits: BitWriter<'_>,
 ) -> usize {
     let (last, others) = coded.split_last().expect("BUG: no sequences");
     let mut literal = literals.first(last.literal);
     let mut offset = offsets.first(last.offset);
     let mut matched = matches.first(last.matched);
     put_extra(last, long, &mut bits);
-    for one in others.iter().rev() {
-        offset = offsets.next(offset, one.offset, &mut bits);
-        matched = matches.next(matched, one.matched, &mut bits);
-        literal = literals.next(literal, one.literal, &mut bits);
-        put_extra(one, long, &mut bits);
+    for coded in others.iter().rev() {
+        offset = offsets.next(offset, coded.offset, &mut bits);
+        matched = matches.next(matched, coded.matched, &mut bits);
+        literal = literals.next(literal, coded.literal, &mut bits);
+        put_extra(coded, long, &mut bits);
     }
     matches.end(matched, &mut bits);
     offsets.end(offset, &mut bits);
@@ -114,17 +123,17 @@ fn stream(
 
 /// Writes the extra bits of a sequence, after its three states, and flushes whole bytes.
 #[inline(always)]
-fn put_extra(one: &Coded, long: &[u64], bits: &mut Bits<'_>) {
+fn put_extra(sequence: &CodedSequence, long: &[u64], bits: &mut BitWriter<'_>) {
     // The states take at most 26 of the 56 bits between two flushes.
-    if one.extra_len <= EXTRA_LEN_MAX {
-        bits.put(one.extra.into(), one.extra_len.into());
+    if sequence.extra_len <= EXTRA_LEN_MAX {
+        bits.put(sequence.extra.into(), sequence.extra_len.into());
     } else {
         std::hint::cold_path();
-        let extra = long[one.extra as usize];
+        let extra = long[sequence.extra as usize];
         bits.flush();
         bits.put(extra % (1 << EXTRA_LEN_MAX), EXTRA_LEN_MAX.into());
         bits.flush();
-        let rest_len = one.extra_len - EXTRA_LEN_MAX;
+        let rest_len = sequence.extra_len - EXTRA_LEN_MAX;
         bits.put(extra >> EXTRA_LEN_MAX, rest_len.into());
     }
     bits.flush();

@@ -4,7 +4,7 @@
 
 use super::codes::Sequence;
 use super::frame::{BLOCK_LEN_MAX, FrameCoder};
-use crate::compress::sink::{Buffer, COPY_LEN_MIN, Mark, Sink};
+use crate::compress::sink::{Buffer, COPY_LEN_MIN, MatchEnd, Sink};
 use bytes::Bytes;
 
 /// A zstd stream that buffers one block's sequences and literals at a time.
@@ -29,13 +29,14 @@ impl ZstdStream {
         self.end_match();
         self.cut_literals();
         if self.block_len + self.literal_len > 0 {
-            self.end_block_but(0);
+            self.end_block_keeping(0);
         }
     }
 
     #[inline(always)]
     fn end_match(&mut self) {
-        let (literal_len, match_len) = (self.literal_len, self.match_len);
+        let literal_len = self.literal_len;
+        let match_len = self.match_len;
         if match_len == 0 {
             return;
         }
@@ -44,7 +45,9 @@ impl ZstdStream {
             return;
         }
         self.push(literal_len, match_len);
-        (self.literal_len, self.match_len, self.match_distance) = (0, 0, 0);
+        self.literal_len = 0;
+        self.match_len = 0;
+        self.match_distance = 0;
     }
 
     #[inline(always)]
@@ -67,18 +70,19 @@ impl ZstdStream {
         );
         self.cut_literals();
         while self.match_len > 0 {
-            let room = BLOCK_LEN_MAX - self.block_len - self.literal_len;
-            let mut part = self.match_len.min(room);
+            let capacity = BLOCK_LEN_MAX - self.block_len - self.literal_len;
+            let mut part = self.match_len.min(capacity);
             let rest = self.match_len - part;
             if rest > 0 && rest < COPY_LEN_MIN {
                 part = part.saturating_sub(COPY_LEN_MIN);
             }
             if part >= COPY_LEN_MIN {
                 self.push(self.literal_len, part);
-                (self.literal_len, self.match_len) = (0, self.match_len - part);
+                self.literal_len = 0;
+                self.match_len -= part;
             }
             if self.match_len > 0 {
-                self.end_block_but(0);
+                self.end_block_keeping(0);
             }
         }
         self.match_distance = 0;
@@ -87,12 +91,12 @@ impl ZstdStream {
     /// Ends as many blocks as needed for the remaining buffered literals to fit into one block.
     fn cut_literals(&mut self) {
         while self.block_len + self.literal_len > BLOCK_LEN_MAX {
-            self.end_block_but(self.block_len + self.literal_len - BLOCK_LEN_MAX);
+            self.end_block_keeping(self.block_len + self.literal_len - BLOCK_LEN_MAX);
         }
     }
 
     /// Ends the open block; its last `rest` literals belong to the next one.
-    fn end_block_but(&mut self, rest: usize) {
+    fn end_block_keeping(&mut self, rest: usize) {
         let len = self.block_len + self.literal_len - rest;
         let before = self.len - self.match_len - rest - len;
         let literals = self.literals.as_slice();
@@ -100,7 +104,8 @@ impl ZstdStream {
         self.frame.block(&self.sequences, literals, len, before);
         self.sequences.clear();
         self.literals.keep_last(rest);
-        (self.literal_len, self.block_len) = (rest, 0);
+        self.literal_len = rest;
+        self.block_len = 0;
     }
 }
 
@@ -144,15 +149,15 @@ impl Sink for ZstdStream {
         self.len += len;
     }
 
-    fn marks(&mut self, mut marks: &[Mark], literals: &[u8]) {
+    fn write_marks(&mut self, mut marks: &[MatchEnd], literals: &[u8]) {
         while let [before, first, rest @ ..] = marks {
-            // The first joins what is pending, and may begin a block.
+            // The first mark goes the slow way: it may join the pending match, or begin a block.
             let (literal_len, match_len) = first.lens(before);
             self.literal_part(&literals[before.literals as usize..], literal_len as usize);
             self.copy(match_len as usize, first.distance as usize);
             self.end_match();
-            let room = (BLOCK_LEN_MAX - self.block_len) as u32;
-            let count = rest.partition_point(|mark| mark.end - first.end <= room);
+            let capacity = (BLOCK_LEN_MAX - self.block_len) as u32;
+            let count = rest.partition_point(|mark| mark.end - first.end <= capacity);
             let pairs = marks[1..].iter().zip(&rest[..count]);
             self.sequences.extend(pairs.map(|(before, mark)| {
                 let (literal_len, match_len) = mark.lens(before);
@@ -164,7 +169,8 @@ impl Sink for ZstdStream {
             }));
             marks = &marks[1 + count..];
             let (literal_len, match_len) = marks[0].lens(first);
-            (self.literals).put(&literals[first.literals as usize..][..literal_len as usize]);
+            self.literals
+                .put(&literals[first.literals as usize..][..literal_len as usize]);
             self.block_len += (literal_len + match_len) as usize;
             self.len += (literal_len + match_len) as usize;
         }
@@ -174,8 +180,11 @@ impl Sink for ZstdStream {
         self.frame.clear();
         self.sequences.clear();
         self.literals.clear();
-        (self.literal_len, self.match_len, self.match_distance) = (0, 0, 0);
-        (self.block_len, self.len) = (0, 0);
+        self.literal_len = 0;
+        self.match_len = 0;
+        self.match_distance = 0;
+        self.block_len = 0;
+        self.len = 0;
     }
 
     fn finish(&mut self) -> Bytes {

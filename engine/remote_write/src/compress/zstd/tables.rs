@@ -1,7 +1,7 @@
 //! Keeps a few FSE tables for one alphabet, and chooses one for each block.
 //!
-//! The blocks of a request differ, but like blocks come again in every request. Building a table
-//! for each would take a third as long as coding it.
+//! The blocks of a request differ, but similar blocks recur in every request. Building a table for
+//! each block would take a third as long as coding the block.
 
 use super::cost;
 use super::fse::{Counts, Fse, SYMBOLS_MAX};
@@ -21,9 +21,9 @@ const GAIN_BITS_MIN: u64 = 24;
 /// The fractional bits of `Summary::costs`.
 const SHIFT: u32 = 4;
 
-/// What it takes to choose a table, which is far smaller than the table.
+/// The data needed to choose a table, which is far smaller than the table.
 #[derive(Debug)]
-struct Summary {
+struct TableSummary {
     /// A bit for each symbol that it has, and the cost of each.
     symbols: u64,
     costs: [u8; SYMBOLS_MAX],
@@ -31,21 +31,21 @@ struct Summary {
     /// Whether it was built for a large block.
     is_general: bool,
     /// The number of the latest block that used it.
-    used: u64,
+    last_used_block: u64,
 }
 
 #[derive(Debug, Default)]
 pub(super) struct Tables {
     tables: Vec<Fse>,
-    summaries: Vec<Summary>,
+    summaries: Vec<TableSummary>,
     chosen: usize,
     /// Whether the frame's previous block used the chosen table, so that it can be repeated.
     is_described: bool,
     /// The number of the current block, and of the latest large one that might have got a table.
     block: u64,
-    considered: u64,
+    last_considered_block: u64,
     /// A bit for each symbol that a table has been built for.
-    seen: u64,
+    seen_symbols: u64,
 }
 
 impl Tables {
@@ -67,7 +67,9 @@ impl Tables {
             _ => self.build(counts, log_max),
         };
         let is_repeated = self.is_described && index == self.chosen;
-        (self.chosen, self.is_described, self.summaries[index].used) = (index, true, self.block);
+        self.chosen = index;
+        self.is_described = true;
+        self.summaries[index].last_used_block = self.block;
         if is_repeated {
             return MODE_AS_BEFORE;
         }
@@ -99,10 +101,10 @@ impl Tables {
     fn is_worth_building(&mut self, counts: &Counts, known_bits: u32) -> bool {
         let pause = BLOCKS_PER_TABLE * self.tables.len() as u64 / TABLES_MAX as u64;
         if is_large(counts) {
-            if self.block <= self.considered + pause {
+            if self.block <= self.last_considered_block + pause {
                 return false;
             }
-            self.considered = self.block;
+            self.last_considered_block = self.block;
         }
         // A description takes about 6 bits per symbol.
         let symbols = u64::from(symbols_of(counts).count_ones());
@@ -110,20 +112,27 @@ impl Tables {
         u64::from(known_bits) > bits + (bits / 64).max(GAIN_BITS_MIN)
     }
 
-    /// Builds a table. That of a small block replaces the last such one, so that an endpoint with
-    /// small requests keeps only one. Otherwise the least recently used one makes room.
+    /// Builds a table. A small block's table replaces the previous small one, so that an endpoint
+    /// with small requests keeps only one. Otherwise the least recently used table is evicted if
+    /// necessary.
     fn build(&mut self, counts: &Counts, log_max: u32) -> usize {
         let is_general = is_large(counts);
-        self.seen |= symbols_of(counts);
+        self.seen_symbols |= symbols_of(counts);
         let mut counts = *counts;
         for (symbol, count) in counts.iter_mut().enumerate() {
-            *count = (*count).max(u32::from(is_general && self.seen >> symbol & 1 == 1));
+            *count = (*count).max(u32::from(
+                is_general && self.seen_symbols >> symbol & 1 == 1,
+            ));
         }
         let summaries = self.summaries.iter();
         let small = summaries.clone().position(|summary| !summary.is_general);
-        let oldest = summaries.zip(0..).min_by_key(|(summary, _)| summary.used);
+        let oldest = summaries
+            .zip(0..)
+            .min_by_key(|(summary, _)| summary.last_used_block);
         let oldest = oldest.filter(|_| self.tables.len() == TABLES_MAX);
-        let replaced = (small.filter(|_| !is_general)).or(oldest.map(|(_, index)| index));
+        let replaced = small
+            .filter(|_| !is_general)
+            .or(oldest.map(|(_, index)| index));
         if let Some(index) = replaced {
             self.tables.swap_remove(index);
             self.summaries.swap_remove(index);
@@ -131,12 +140,12 @@ impl Tables {
         self.tables.reserve_exact(1);
         let fse = Fse::new(&counts, log_max);
         let rounded = |cost: u32| (cost >> (cost::SHIFT - SHIFT - 1)).div_ceil(2) as u8;
-        self.summaries.push(Summary {
+        self.summaries.push(TableSummary {
             symbols: symbols_of(&counts),
             costs: std::array::from_fn(|symbol| fse.cost(symbol).map_or(0, rounded)),
             description_bits: 8 * fse.description().len() as u32,
             is_general,
-            used: 0,
+            last_used_block: 0,
         });
         self.tables.push(fse);
         self.is_described = false;

@@ -1,4 +1,4 @@
-//! Encodes log records into the open batch, and gives that to the sender when it is full or due.
+//! Encodes WAL records into the open batch, and gives that to the sender when it is full or due.
 
 mod drafts;
 mod merge;
@@ -7,25 +7,25 @@ mod points;
 mod sharing;
 mod timing;
 
-pub(super) use merge::Unmerged;
+pub(super) use merge::MergeError;
 pub(super) use open_batch::OpenBatch;
 pub use sharing::EqualEndpoints;
 
 use super::Now;
-use super::batch::Span;
+use super::batch::RoundSpan;
 use super::causes::Cause;
-use super::read_point::{ReadPoint, Rest};
+use super::read_point::{ReadPoint, UnsentSamples};
 use super::rounds::{Rounds, SeriesHashes};
 use super::sender::{Outbox, Sender};
-use crate::compress::request::Stop;
+use crate::compress::request::StopPolicy;
 use crate::compress::template::Template;
 use crate::encode::derive::{Deriver, KnownTarget};
 use crate::encode::metadata::Metadata;
 use crate::encode::spread::Spreader;
 use crate::encode::{Counts, Options, positions};
-use drafts::{Piece, lock};
-use open_batch::Added;
-use ringscrape_model::settings::{Endpoint, ProtobufMessage};
+use drafts::{Chunk, lock};
+use open_batch::AddedSamples;
+use ringscrape_model::settings::{EndpointConfig, ProtobufMessage};
 use ringscrape_wal::scrape::{Position, Scrape};
 use ringscrape_wal::tail::Entry;
 use sharing::{Sharing, are_equal};
@@ -33,27 +33,27 @@ use std::ops::Range;
 use std::sync::Arc;
 use timing::Timing;
 
-/// From this age of its records on, a queue is behind.
-const BEHIND_MS: i64 = 10_000;
+/// A queue counts as having a backlog when its records are at least this old.
+const BACKLOG_AGE_MS: i64 = 10_000;
 
-/// The second of a queue's three parts.
+/// The second stage of a queue (reader, batcher, sender): encodes records into batches.
 #[derive(Debug)]
 pub(super) struct Batcher {
-    endpoint: Arc<Endpoint>,
+    endpoint: Arc<EndpointConfig>,
     sharing: Sharing,
     metadata: Metadata,
-    otlp: points::Prepared,
+    otlp: points::OtlpState,
     hashes: SeriesHashes,
     open: OpenBatch,
     timing: Timing,
 }
 
 impl Batcher {
-    pub(super) fn new(endpoint: Arc<Endpoint>, shard_count: usize) -> Self {
+    pub(super) fn new(endpoint: Arc<EndpointConfig>, shard_count: usize) -> Self {
         Self {
             sharing: Sharing::new(&endpoint),
             metadata: Metadata::default(),
-            otlp: points::Prepared::default(),
+            otlp: points::OtlpState::default(),
             hashes: SeriesHashes::new(),
             open: OpenBatch::default(),
             timing: Timing::new(shard_count),
@@ -61,13 +61,17 @@ impl Batcher {
         }
     }
 
-    pub(super) fn reconfigure(&mut self, endpoint: Arc<Endpoint>) {
+    pub(super) fn reconfigure(&mut self, endpoint: Arc<EndpointConfig>) {
         let before = &self.endpoint;
-        if before.settings().conversion != endpoint.settings().conversion {
+        if before.conversion != endpoint.conversion {
             self.otlp.catalogs = Default::default();
         }
         if before.external_labels != endpoint.external_labels
             || before.write_relabel_configs != endpoint.write_relabel_configs
+            || before.conversion != endpoint.conversion
+            || before.otlp != endpoint.otlp
+            || before.routing != endpoint.routing
+            || before.shaping != endpoint.shaping
         {
             self.sharing.reset(&endpoint);
         } else if !are_equal(before, &endpoint) {
@@ -78,21 +82,21 @@ impl Batcher {
         self.endpoint = endpoint;
     }
 
-    pub(super) fn set_former(&mut self, former: &[Box<str>]) {
+    pub(super) fn set_former_identities(&mut self, former: &[Box<str>]) {
         if Spreader::new(&self.endpoint, former).is_some() {
             self.sharing.leave(&self.endpoint);
         }
-        lock(&self.sharing.deriver).set_former(&self.endpoint, former);
+        lock(&self.sharing.deriver).set_former_identities(&self.endpoint, former);
         self.otlp.sweep();
     }
 
     pub(super) fn share_with(&mut self, others: &EqualEndpoints) {
-        self.sharing.allow(others);
+        self.sharing.enable(others);
     }
 
-    /// How many samples were left to the endpoint's other URLs.
-    pub(super) fn spread_out(&self) -> u64 {
-        lock(&self.sharing.deriver).spread_out()
+    /// The number of samples that were skipped because they belong to the endpoint's other URLs.
+    pub(super) fn samples_for_other_urls(&self) -> u64 {
+        lock(&self.sharing.deriver).samples_for_other_urls()
     }
 
     pub(super) fn sends_exemplars(&self) -> bool {
@@ -123,30 +127,33 @@ impl Batcher {
         now: Now,
     ) -> (ReadPoint, u32) {
         let round = self.round_of(entry, &mut sender.flow_mut().rounds);
-        let (position, end, scrape) = (entry.position, entry.end, &*entry.scrape);
-        let otlp = self.endpoint.otlp();
+        let position = entry.position;
+        let end = entry.end;
+        let scrape = &*entry.scrape;
+        let otlp = self.endpoint.otlp;
         if self.endpoint.send_metadata && otlp.is_none() {
             self.metadata.observe(&scrape.layout);
         }
         let total = positions(scrape);
         let from = taken.min(total);
-        let samples_max = sender.size().batch_samples();
-        // A second record of a target cannot be in flight beside this batch, so it fills that up.
-        let room = samples_max.saturating_sub(self.open.samples());
+        let samples_max = sender.size_limit().batch_samples();
+        // If the batch already has this target, the next batch cannot be in flight at the same
+        // time. So fill this batch up with a part of the record.
+        let capacity = samples_max.saturating_sub(self.open.samples());
         let fills_up = total <= samples_max
-            && total > room
-            && room >= samples_max.div_ceil(4)
+            && total > capacity
+            && capacity >= samples_max.div_ceil(4)
             && self.open.targets().contains_key(&scrape.target.key);
-        let to = total.min(from.saturating_add(if fills_up { room } else { samples_max }));
+        let to = total.min(from.saturating_add(if fills_up { capacity } else { samples_max }));
         let fits = |samples: u32| samples <= samples_max;
         let was_empty = self.open.is_empty();
-        if self.would_hold_up((entry, round), sender, now) {
+        if self.would_block_batch(entry, round, sender, now) {
             self.open.mark_full();
             return (ReadPoint::within(entry, from), 0);
         }
-        self.sharing.follow(&self.endpoint, &scrape.route);
+        self.sharing.observe_route(&self.endpoint, &scrape.route);
         if let Some(otlp) = otlp {
-            return self.add_points((entry, round, from), otlp.encoding, sender, now);
+            return self.add_points(entry, round, from, otlp.encoding, sender, now);
         }
         let deriver = self.sharing.deriver.clone();
         let deriver = &mut *lock(&deriver);
@@ -162,15 +169,18 @@ impl Batcher {
         if was_empty {
             self.open.begin(sender.form());
         }
-        let room = (sender.size().batch_bytes()).saturating_sub(self.open.raw_len());
+        let capacity = sender
+            .size_limit()
+            .batch_bytes()
+            .saturating_sub(self.open.raw_len());
         let options = Options {
             exemplars: self.endpoint.send_exemplars,
             without_histograms: self.endpoint.protobuf_message == ProtobufMessage::Version1
                 && !self.endpoint.send_native_histograms,
             timestamp_ms_min: sender.timestamp_ms_min(now),
-            bytes_max: room.max(1),
+            bytes_max: capacity.max(1),
         };
-        let piece = Piece::new(entry, from..to, options);
+        let piece = Chunk::new(entry, from..to, options);
         if !self.choose_body(scrape, &piece, sender, now) {
             self.open.mark_full();
             return (ReadPoint::within(entry, from), 0);
@@ -178,19 +188,25 @@ impl Batcher {
         let known = self.endpoint.send_metadata.then_some(&self.metadata);
         let counts = self.open.encode(piece, now.monotonic_ms, |request| {
             let uses = request.uses();
-            let limits = (options, Stop::MaybeBefore);
-            request.encode_runs(scrape, &target.labels, from..to, limits, &mut |block| {
-                let references = || deriver.references(block, &target, known);
-                let references = uses.references.then(references).flatten();
-                Template {
-                    references,
-                    block: deriver.block(block, &target),
-                    ..Template::default()
-                }
-            })
+            request.encode_runs(
+                scrape,
+                &target.labels,
+                from..to,
+                options,
+                StopPolicy::MaybeBefore,
+                &mut |block| {
+                    let references = || deriver.references(block, &target, known);
+                    let references = uses.references.then(references).flatten();
+                    Template {
+                        references,
+                        block: deriver.block(block, &target),
+                        ..Template::default()
+                    }
+                },
+            )
         });
         if counts.samples > 0 {
-            self.open.add(Added {
+            self.open.add(AddedSamples {
                 target_key: scrape.target.key,
                 replica: deriver.replica(scrape, &target),
                 position,
@@ -198,18 +214,18 @@ impl Batcher {
                 round,
                 series: counts.samples,
                 samples: counts.samples,
-                is_rest: from > 0,
+                is_continuation: from > 0,
                 route: &scrape.route,
                 timestamp_ms: scrape.timestamp_ms,
                 timestamp_ms_newest: counts.timestamp_ms_newest,
                 now_ms: now.monotonic_ms,
             });
-            self.open.check_full(sender.size());
+            self.open.check_full(sender.size_limit());
         }
         if counts.end < to && !self.open.is_empty() {
             self.open.mark_full();
         }
-        self.count((scrape, from), (deriver, &target), (counts, 0), sender, now);
+        self.count_samples(scrape, from, (deriver, &target), (counts, 0), sender, now);
         let next = match counts.end >= total {
             true => ReadPoint::at(end),
             false => ReadPoint::within(entry, counts.end),
@@ -219,34 +235,37 @@ impl Batcher {
 
     fn round_of(&mut self, entry: &Entry, rounds: &mut Rounds) -> Position {
         let deriver = &self.sharing.deriver;
-        rounds.of(entry, || self.hashes.of(&entry.scrape, &mut lock(deriver)))
+        rounds.round_of(entry, || self.hashes.of(&entry.scrape, &mut lock(deriver)))
     }
 
-    /// Counts what has become of a record's samples from the position `from` on, apart from those
-    /// that the caller has `left_out`.
-    fn count(
+    /// Updates the counters for a record's samples from the position `from` on. The caller has
+    /// already counted `left_out` of them as dropped.
+    fn count_samples(
         &mut self,
-        (scrape, from): (&Scrape, u32),
+        scrape: &Scrape,
+        from: u32,
         (deriver, target): (&mut Deriver, &KnownTarget),
         (counts, left_out): (Counts, u32),
         sender: &mut Sender,
         now: Now,
     ) {
         let unsent = counts.relabel_dropped;
-        let mut relabelled = deriver.by_rules(scrape, target, from..counts.end, unsent);
+        let mut relabelled = deriver.dropped_by_rules(scrape, target, from..counts.end, unsent);
         let unfit = counts.too_old + counts.custom_buckets + counts.malformed;
         let counted = counts.samples + relabelled + left_out + unfit;
         let passed_over = (counts.end - from).saturating_sub(counted);
-        sender.counters().tally.passed_over += u64::from(passed_over);
+        sender.counters().accounting.skipped += u64::from(passed_over);
         relabelled -= Self::drop_oversized(
             scrape,
-            (deriver, target),
+            deriver,
+            target,
             from..counts.end,
             relabelled,
             sender,
             now,
         );
-        (self.open).note_filtered(passed_over + relabelled + counts.custom_buckets);
+        self.open
+            .note_filtered(passed_over + relabelled + counts.custom_buckets);
         let stats = sender.counters();
         stats.histograms += u64::from(counts.histograms);
         stats.exemplars += u64::from(counts.exemplars);
@@ -257,41 +276,45 @@ impl Batcher {
     }
 
     /// Lets an empty batch share its body with equal endpoints. Returns false if the batch has to
-    /// end before `piece`, because its body does, or because it can share the next one.
+    /// end before this chunk: its shared body ends there, or another endpoint's draft starts there.
     fn choose_body(
         &mut self,
         scrape: &Scrape,
-        piece: &Piece,
+        piece: &Chunk,
         sender: &mut Sender,
         now: Now,
     ) -> bool {
-        let (form, now_ms) = (sender.form(), now.monotonic_ms);
-        let is_current = now.unix_ms.saturating_sub(scrape.timestamp_ms) < BEHIND_MS;
+        let form = sender.form();
+        let now_ms = now.monotonic_ms;
+        let is_current = now.unix_ms.saturating_sub(scrape.timestamp_ms) < BACKLOG_AGE_MS;
         match self.open.shared() {
-            Some(body) => self.sharing.owns(body) && body.takes(piece),
+            Some(body) => self.sharing.owns(body) && body.accepts(piece),
             None if !is_current => true,
             None if self.open.is_empty() => {
-                (self.open).share(
-                    self.sharing
-                        .begin(piece, (form, sender.compressor()), now_ms),
-                );
+                self.open.share(self.sharing.shared_body_for(
+                    piece,
+                    form,
+                    sender.compressor(),
+                    now_ms,
+                ));
                 true
             }
             None => !self.sharing.has_draft_from(piece, form, now_ms),
         }
     }
 
-    /// Whether a record of a backlog would make the open batch wait, which could be sent without
-    /// it.
-    fn would_hold_up(
+    /// Whether adding this backlog record would make the open batch wait for an earlier request,
+    /// although the batch could be sent now without the record.
+    fn would_block_batch(
         &self,
-        (entry, round): (&Entry, Position),
+        entry: &Entry,
+        round: Position,
         sender: &mut Sender,
         now: Now,
     ) -> bool {
-        now.unix_ms.saturating_sub(entry.scrape.timestamp_ms) >= BEHIND_MS
-            && self.open.samples() >= sender.size().batch_samples().div_ceil(4)
-            && sender.blocks(entry.scrape.target.key, Span::of(round))
+        now.unix_ms.saturating_sub(entry.scrape.timestamp_ms) >= BACKLOG_AGE_MS
+            && self.open.samples() >= sender.size_limit().batch_samples().div_ceil(4)
+            && sender.blocks(entry.scrape.target.key, RoundSpan::of(round))
             && !sender.blocks_any(self.open.targets())
     }
 
@@ -299,7 +322,8 @@ impl Batcher {
     /// rules made too large. Returns their number.
     fn drop_oversized(
         scrape: &Scrape,
-        (deriver, target): (&mut Deriver, &KnownTarget),
+        deriver: &mut Deriver,
+        target: &KnownTarget,
         range: Range<u32>,
         relabelled: u32,
         sender: &mut Sender,
@@ -312,27 +336,27 @@ impl Batcher {
         let samples = samples.min(relabelled);
         if samples > 0 {
             sender.report_dropped(Cause::TooLarge, samples, now, || {
-                let answer = format!("not sent: `write_relabel_configs`: {}", first.excess);
-                (first.series.clone(), answer)
+                let response = format!("not sent: `write_relabel_configs`: {}", first.excess);
+                (first.series.clone(), response)
             });
         }
         samples
     }
 
     /// Notes that the records of the open batch cannot be read again.
-    pub(super) fn mark_out_of_log_order(&mut self) {
-        self.open.mark_out_of_log_order();
+    pub(super) fn mark_out_of_wal_order(&mut self) {
+        self.open.mark_out_of_wal_order();
     }
 
     /// Discards the open batch if it begins before `until` and its records can be read again.
-    /// Returns what it had of them, if it did.
+    /// Returns the discarded samples of each record, or `None` if the batch was kept.
     pub(super) fn discard_before(
         &mut self,
         until: Position,
         sender: &mut Sender,
-    ) -> Option<Vec<Rest>> {
+    ) -> Option<Vec<UnsentSamples>> {
         let (rests, filtered) = self.open.discard_before(until)?;
-        sender.counters().tally.filtered_in_vain += u64::from(filtered);
+        sender.counters().accounting.filtered_then_discarded += u64::from(filtered);
         Some(rests)
     }
 
@@ -345,16 +369,16 @@ impl Batcher {
         self.timing.is_flushing()
     }
 
-    pub(super) fn hurry(&mut self, now: Now) {
-        self.timing.hurry(now.monotonic_ms);
+    pub(super) fn send_early(&mut self, now: Now) {
+        self.timing.send_early(now.monotonic_ms);
     }
 
     pub(super) fn set_clustered(&mut self, is_clustered: bool) {
         self.timing.is_clustered = is_clustered;
     }
 
-    /// When a few samples are due that come now. They wait `rounds` times as long as is usual,
-    /// but not beyond the configured deadline.
+    /// When a small batch that is started now is due. It waits `rounds` times as long as usual, but
+    /// not beyond the configured deadline.
     pub(super) fn due_ms(&self, rounds: u64, now: Now) -> u64 {
         let configured_ms = self.endpoint.queue.batch_send_deadline_ms;
         let wait_ms = self.timing.wait_ms(configured_ms).saturating_mul(rounds);
@@ -362,23 +386,25 @@ impl Batcher {
         self.timing.due_ms(now.monotonic_ms, wait_ms, configured_ms)
     }
 
-    pub(super) fn is_hurried(&self, now: Now) -> bool {
-        self.timing.is_hurried(now.monotonic_ms)
+    pub(super) fn is_sending_early(&self, now: Now) -> bool {
+        self.timing.is_sending_early(now.monotonic_ms)
     }
 
-    pub(super) fn expect_none_before(&mut self, next_record_ms: u64) {
-        self.timing.expect_none_before(next_record_ms);
+    pub(super) fn set_next_record_ms(&mut self, next_record_ms: u64) {
+        self.timing.set_next_record_ms(next_record_ms);
     }
 
     /// When the open batch has waited long enough, unless it is empty.
     pub(super) fn deadline_ms(&self, now: Now) -> Option<u64> {
-        let (open, wait_ms) = (&self.open, self.endpoint.queue.batch_send_deadline_ms);
+        let open = &self.open;
+        let wait_ms = self.endpoint.queue.batch_send_deadline_ms;
         (!open.is_empty()).then(|| self.timing.deadline_ms(open, wait_ms, now.monotonic_ms))
     }
 
-    /// Whether the open batch should be closed. `is_at_end` says that the log is read to its end.
+    /// Whether the open batch should be closed. `is_at_end` says that the WAL is read to its end.
     pub(super) fn is_due(&self, is_at_end: bool, now: Now) -> bool {
-        let (open, wait_ms) = (&self.open, self.endpoint.queue.batch_send_deadline_ms);
+        let open = &self.open;
+        let wait_ms = self.endpoint.queue.batch_send_deadline_ms;
         !open.is_empty()
             && (open.is_full()
                 || self
@@ -390,8 +416,14 @@ impl Batcher {
     pub(super) fn could_send(&mut self, entry: &Entry, sender: &mut Sender) -> bool {
         let key = entry.scrape.target.key;
         let last = self.round_of(entry, &mut sender.flow_mut().rounds);
-        let first = (self.open.targets().get(&key)).map_or(last, |span| span.first);
-        !self.open.is_full() && sender.has_room() && !sender.blocks(key, Span { first, last })
+        let first = self
+            .open
+            .targets()
+            .get(&key)
+            .map_or(last, |span| span.first);
+        !self.open.is_full()
+            && sender.has_capacity()
+            && !sender.blocks(key, RoundSpan { first, last })
     }
 
     /// Closes the open batch and sends it. Returns false if it has to wait.
@@ -399,11 +431,11 @@ impl Batcher {
         if out.is_full() || !sender.can_take(self.open.targets(), now) {
             return false;
         }
-        if self.open.shared().is_some_and(|body| !body.is_whole()) {
+        if self.open.shared().is_some_and(|body| !body.covers_draft()) {
             self.sharing.pause(now.monotonic_ms);
         }
         let closed = self.open.close(sender.compressor());
-        sender.take(closed, now, out);
+        sender.take_batch(closed, now, out);
         sender.flow_mut().end_rounds();
         true
     }

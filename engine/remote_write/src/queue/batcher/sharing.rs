@@ -1,27 +1,27 @@
 //! Finds the endpoints of a shard that get the same records and encode them alike, so that they
 //! share their relabelled blocks and their `drafts`.
 
-use super::drafts::{Drafts, Piece, SharedBody, lock};
+use super::drafts::{Chunk, Drafts, SharedBody, lock};
 use crate::compress::request::{Compressor, Form};
 use crate::encode::derive::Deriver;
 use ahash::AHashMap;
-use ringscrape_model::settings::Endpoint;
+use ringscrape_model::settings::EndpointConfig;
 use ringscrape_wal::definition::{Id, Route, next_id};
 use std::sync::{Arc, Mutex, Weak};
 
-/// A route counts for at least this many sweeps after its last record.
+/// A record's route affects `Sharing::recipients` for at least this many cache sweeps.
 const ROUTE_SWEEPS: u32 = 36;
 /// How long an endpoint encodes by itself after its batch has differed from the others'.
 const PAUSE_MS: u64 = 10_000;
 
-/// The groups of equal endpoints among the queues of one log. Clones refer to the same groups.
+/// The groups of equal endpoints among the queues of one WAL. Clones refer to the same groups.
 #[derive(Debug, Clone, Default)]
 pub struct EqualEndpoints(Arc<Mutex<Vec<Weak<Group>>>>);
 
 #[derive(Debug)]
 struct Group {
     id: Id,
-    endpoint: Arc<Endpoint>,
+    endpoint: Arc<EndpointConfig>,
     /// See `Sharing::recipients`.
     recipients: Vec<Box<str>>,
     deriver: Arc<Mutex<Deriver>>,
@@ -33,12 +33,13 @@ struct Group {
 /// One endpoint's membership of a group.
 #[derive(Debug)]
 pub(super) struct Sharing {
-    /// That of the group, if there is one.
+    /// The relabelling cache. It is shared with the group, if there is one.
     pub(super) deriver: Arc<Mutex<Deriver>>,
     groups: Option<EqualEndpoints>,
     group: Option<Arc<Group>>,
-    /// The endpoints that all recent records were for, and the same for the latest sweeps alone.
-    /// Two endpoints get the same records if these are equal.
+    /// The endpoints that all recent records were addressed to, over a longer and a shorter period.
+    /// The second list regularly replaces the first. Endpoints with equal lists get the same
+    /// records.
     recipients: [Option<Vec<Box<str>>>; 2],
     latest_route: Option<Id>,
     sweeps: u32,
@@ -46,9 +47,9 @@ pub(super) struct Sharing {
 }
 
 impl Sharing {
-    pub(super) fn new(endpoint: &Endpoint) -> Self {
+    pub(super) fn new(endpoint: &EndpointConfig) -> Self {
         Self {
-            deriver: Arc::new(Mutex::new(Deriver::new(endpoint))),
+            deriver: Arc::new(Mutex::new(Deriver::for_endpoint(endpoint))),
             groups: None,
             group: None,
             recipients: [None, None],
@@ -58,70 +59,81 @@ impl Sharing {
         }
     }
 
-    pub(super) fn allow(&mut self, groups: &EqualEndpoints) {
+    pub(super) fn enable(&mut self, groups: &EqualEndpoints) {
         self.groups = Some(groups.clone());
     }
 
     /// Leaves the group, and starts with empty caches.
-    pub(super) fn reset(&mut self, endpoint: &Endpoint) {
-        self.deriver = Arc::new(Mutex::new(Deriver::new(endpoint)));
-        (self.group, self.latest_route) = (None, None);
+    pub(super) fn reset(&mut self, endpoint: &EndpointConfig) {
+        self.deriver = Arc::new(Mutex::new(Deriver::for_endpoint(endpoint)));
+        self.group = None;
+        self.latest_route = None;
     }
 
-    pub(super) fn leave(&mut self, endpoint: &Endpoint) {
-        if self.members() > 1 {
+    pub(super) fn leave(&mut self, endpoint: &EndpointConfig) {
+        if self.member_count() > 1 {
             self.reset(endpoint);
         }
-        (self.group, self.latest_route) = (None, None);
+        self.group = None;
+        self.latest_route = None;
     }
 
-    /// Takes note of a record's route, and changes the group if that calls for it.
-    pub(super) fn follow(&mut self, endpoint: &Arc<Endpoint>, route: &Route) {
+    /// Updates `recipients` with a record's route, and leaves or joins a group accordingly.
+    pub(super) fn observe_route(&mut self, endpoint: &Arc<EndpointConfig>, route: &Route) {
         if self.latest_route.replace(route.id) == Some(route.id) {
             return;
         }
         for recipients in &mut self.recipients {
             let all = recipients.get_or_insert_with(|| route.identities().cloned().collect());
-            all.retain(|one| route.endpoints.contains(one));
+            all.retain(|identity| route.endpoints.contains(identity));
         }
         let own = self.recipients[0].as_ref();
-        if (self.group.as_ref()).is_some_and(|group| Some(&group.recipients) != own) {
+        if self
+            .group
+            .as_ref()
+            .is_some_and(|group| Some(&group.recipients) != own)
+        {
             self.leave(endpoint);
         }
         if let (None, Some(groups), Some(recipients)) =
             (&self.group, &self.groups, &self.recipients[0])
             && recipients.len() > 1
-            && endpoint.shaping().is_none()
-            && !lock(&self.deriver).spreads()
+            && endpoint.shaping.is_none()
+            && !lock(&self.deriver).is_spreading()
         {
             let group = groups.join(endpoint, recipients, &self.deriver);
-            (self.deriver, self.group) = (group.deriver.clone(), Some(group));
+            self.deriver = group.deriver.clone();
+            self.group = Some(group);
         }
     }
 
-    /// The body for a batch that begins with `piece`, unless the endpoint has to write its own.
-    pub(super) fn begin(
+    /// The body for a batch that begins with this chunk, unless the endpoint has to write its own.
+    pub(super) fn shared_body_for(
         &self,
-        piece: &Piece,
-        (form, compressor): (Form, &mut Compressor),
+        piece: &Chunk,
+        form: Form,
+        compressor: &mut Compressor,
         now_ms: u64,
     ) -> Option<SharedBody> {
-        let group = self.active(now_ms)?;
+        let group = self.active_group(now_ms)?;
         let mut drafts = lock(&group.drafts);
         let drafts = drafts
             .entry(form)
             .or_insert_with(|| Drafts::new(group.id, form));
-        let body = (drafts.find(piece, now_ms)).or_else(|| drafts.begin(piece, compressor));
-        body.filter(|body| body.takes(piece))
+        let body = drafts
+            .find(piece, now_ms)
+            .or_else(|| drafts.begin(piece, compressor));
+        body.filter(|body| body.accepts(piece))
     }
 
-    /// Whether another endpoint has begun a batch with `piece`.
-    pub(super) fn has_draft_from(&self, piece: &Piece, form: Form, now_ms: u64) -> bool {
+    /// Whether another endpoint has begun a batch with this chunk.
+    pub(super) fn has_draft_from(&self, piece: &Chunk, form: Form, now_ms: u64) -> bool {
         let find = |group: &Group| lock(&group.drafts).get_mut(&form)?.find(piece, now_ms);
-        self.active(now_ms).and_then(find).is_some()
+        self.active_group(now_ms).and_then(find).is_some()
     }
 
-    /// Whether the body is one of the present group, whose labels the endpoint may add to it.
+    /// Whether the body belongs to the endpoint's current group, so that the endpoint may add to
+    /// it.
     pub(super) fn owns(&self, body: &SharedBody) -> bool {
         self.group
             .as_ref()
@@ -132,22 +144,25 @@ impl Sharing {
         self.paused_until_ms = now_ms + PAUSE_MS;
     }
 
-    fn active(&self, now_ms: u64) -> Option<&Group> {
-        (self.group.as_deref()).filter(|_| self.members() > 1 && now_ms >= self.paused_until_ms)
+    fn active_group(&self, now_ms: u64) -> Option<&Group> {
+        self.group
+            .as_deref()
+            .filter(|_| self.member_count() > 1 && now_ms >= self.paused_until_ms)
     }
 
-    fn members(&self) -> usize {
+    fn member_count(&self) -> usize {
         self.group.as_ref().map_or(1, Arc::strong_count)
     }
 
     pub(super) fn sweep(&mut self) {
         self.sweeps += 1;
         if self.sweeps.is_multiple_of(ROUTE_SWEEPS) {
-            (self.recipients[0], self.latest_route) = (self.recipients[1].take(), None);
+            self.recipients[0] = self.recipients[1].take();
+            self.latest_route = None;
         }
         if let Some(group) = &self.group {
             let mut sweeps = lock(&group.sweeps);
-            *sweeps = (*sweeps + 1) % self.members();
+            *sweeps = (*sweeps + 1) % self.member_count();
             if *sweeps > 0 {
                 return;
             }
@@ -160,14 +175,14 @@ impl Sharing {
     pub(super) fn memory_bytes(&self) -> usize {
         let drafts = |group: &Group| lock(&group.drafts).values().map(Drafts::memory_bytes).sum();
         let drafts: usize = self.group.as_deref().map_or(0, drafts);
-        (lock(&self.deriver).memory_bytes() + drafts) / self.members()
+        (lock(&self.deriver).memory_bytes() + drafts) / self.member_count()
     }
 }
 
 impl EqualEndpoints {
     fn join(
         &self,
-        endpoint: &Arc<Endpoint>,
+        endpoint: &Arc<EndpointConfig>,
         recipients: &[Box<str>],
         deriver: &Arc<Mutex<Deriver>>,
     ) -> Arc<Group> {
@@ -193,22 +208,22 @@ impl EqualEndpoints {
 }
 
 /// Whether two endpoints make the same batches of the same records.
-pub(super) fn are_equal(a: &Endpoint, b: &Endpoint) -> bool {
-    let options = |one: &Endpoint| {
+pub(super) fn are_equal(a: &EndpointConfig, b: &EndpointConfig) -> bool {
+    let options = |endpoint: &EndpointConfig| {
         let sends = [
-            one.send_exemplars,
-            one.send_native_histograms,
-            one.send_metadata,
+            endpoint.send_exemplars,
+            endpoint.send_native_histograms,
+            endpoint.send_metadata,
         ];
         let limits = (
-            one.queue.samples_per_send_max,
-            one.queue.sample_age_limit_ms,
+            endpoint.queue.samples_per_send_max,
+            endpoint.queue.sample_age_limit_ms,
         );
-        (one.otlp(), one.protobuf_message, sends, limits)
+        (endpoint.otlp, endpoint.protobuf_message, sends, limits)
     };
     options(a) == options(b)
-        && a.settings().conversion == b.settings().conversion
+        && a.conversion == b.conversion
         && a.external_labels == b.external_labels
-        && a.write_relabel_configs.alone() == b.write_relabel_configs.alone()
-        && a.routing().tenants == b.routing().tenants
+        && a.write_relabel_configs == b.write_relabel_configs
+        && a.routing.tenants == b.routing.tenants
 }

@@ -1,9 +1,9 @@
 //! Sums up a queue's streams for the shard, for other nodes, and for the metrics and the pages.
 
 use super::tenant::{Tenant, tenant_of};
-use super::{Asker, EndpointQueue};
+use super::{EndpointQueue, Waiter};
 use crate::queue::batcher::OpenBatch;
-use crate::queue::routing_reports::{Event, Order, RoutingStats, TenantStats, Unroutable};
+use crate::queue::routing_reports::{Event, RoutingStats, SendOrder, TenantStats, Unroutable};
 use crate::queue::stats::{LastAnswer, QueueStats};
 use crate::queue::stream::Stream;
 use crate::queue::{Notice, Now, RefusedSeries};
@@ -21,37 +21,47 @@ const DOWN_AFTER_MS: i64 = 2_000;
 const HELD_LATE_MS: i64 = 20_000;
 
 impl EndpointQueue {
-    /// The tenants for which `is_so` holds, or `None` if it does for an endpoint without tenants.
-    fn tenants_that(&self, is_so: impl Fn(&Tenant) -> bool) -> Option<Vec<&str>> {
-        let found = self.tenants.iter().filter(|one| is_so(one));
-        let found = Vec::from_iter(found.map(|one| &*one.id));
+    /// The tenants that match `predicate`, or `None` if an endpoint without tenants matches.
+    fn tenants_matching(&self, predicate: impl Fn(&Tenant) -> bool) -> Option<Vec<&str>> {
+        let found = self.tenants.iter().filter(|tenant| predicate(tenant));
+        let found = Vec::from_iter(found.map(|tenant| &*tenant.id));
         (self.has_tenants() || found.is_empty()).then_some(found)
     }
 
-    /// The tenants that lack records before `end`, or `None` if the endpoint as a whole does. See
-    /// `ShardQueue::has_sent`.
-    pub fn lacking(&self, end: Position, at_end: bool, asker: Asker<'_>) -> Option<Vec<&str>> {
-        let dealt = self.dealer.head;
-        if self.has_tenants() && dealt < end && (!at_end || self.dealer.is_fenced) {
+    /// The tenants that have unacknowledged records before `end`, or `None` if the endpoint as a
+    /// whole has. See `ShardQueue::has_sent`.
+    pub fn unacknowledged(
+        &self,
+        end: Position,
+        at_end: bool,
+        waiter: Waiter<'_>,
+    ) -> Option<Vec<&str>> {
+        let dispatched = self.dispatcher.head;
+        if self.has_tenants() && dispatched < end && (!at_end || self.dispatcher.is_fenced) {
             return None;
         }
-        let unsent = self.tenants_that(|tenant| {
+        let unsent = self.tenants_matching(|tenant| {
             tenant.streams.iter().any(|stream| {
-                // It may be keeping step with the very records that the asker holds back.
-                if stream.step.is_ahead
+                // The stream may be waiting for the watermark of the very records that the waiter
+                // holds back. Reporting it would deadlock.
+                if stream.lead_limit.is_ahead
                     && stream
                         .oldest_unheld_ms()
-                        .is_some_and(|ms| asker.is_long_before(ms))
+                        .is_some_and(|ms| waiter.is_long_before(ms))
                 {
                     return false;
                 }
-                (!at_end && stream.head(dealt) < end.min(stream.range.end))
-                    || stream.oldest_flowing().is_some_and(|oldest| oldest < end)
+                (!at_end && stream.head(dispatched) < end.min(stream.range.end))
+                    || stream.oldest_not_late().is_some_and(|oldest| oldest < end)
             })
         });
-        let mut lacking = BTreeSet::from_iter(unsent?);
+        let mut unacknowledged = BTreeSet::from_iter(unsent?);
         let has_older = |stream: &Stream| stream.oldest_unfenced().is_some_and(|at| at < end);
-        lacking.extend(self.late.entry().filter(|_| self.streams().any(has_older)));
+        unacknowledged.extend(
+            self.late_targets
+                .entry()
+                .filter(|_| self.streams().any(has_older)),
+        );
         // The results of aggregation have the same target keys in all tenants.
         let tenants_of = LazyCell::new(|| {
             let mut all = AHashMap::<u64, Vec<&str>>::new();
@@ -62,57 +72,65 @@ impl EndpointQueue {
             }
             all
         });
-        for (fence, target) in self.fences.awaited(end, asker) {
+        for (fence, target) in self.fences.awaited_by(end, waiter) {
             match (tenants_of.get(&target), &fence.tenants) {
-                _ if fence.entry.is_some() => lacking.extend(fence.entry.as_deref()),
-                (Some(ids), Some(closed)) => {
-                    lacking.extend(ids.iter().filter(|id| closed.contains(**id)));
+                _ if fence.late_targets_entry.is_some() => {
+                    unacknowledged.extend(fence.late_targets_entry.as_deref())
                 }
-                (Some(ids), None) => lacking.extend(ids),
-                (None, closed) => lacking.extend(closed.as_ref()?.iter().map(|id| &**id)),
+                (Some(ids), Some(closed)) => {
+                    unacknowledged.extend(ids.iter().filter(|id| closed.contains(**id)));
+                }
+                (Some(ids), None) => unacknowledged.extend(ids),
+                (None, closed) => unacknowledged.extend(closed.as_ref()?.iter().map(|id| &**id)),
             }
         }
-        Some(Vec::from_iter(lacking))
+        Some(Vec::from_iter(unacknowledged))
     }
 
     /// The tenants whose newest samples are stalled or wait for records from before `before_ms`, or
     /// `None` if those of the endpoint as a whole do.
-    pub fn behind(&self, before_ms: i64) -> Option<Vec<&str>> {
-        self.tenants_that(|tenant| {
-            let newest = tenant.streams.iter().rfind(|one| !one.is_paused);
+    pub fn tenants_behind(&self, before_ms: i64) -> Option<Vec<&str>> {
+        self.tenants_matching(|tenant| {
+            let newest = tenant.streams.iter().rfind(|stream| !stream.is_paused);
             newest.is_some_and(|stream| {
                 let open_ms = stream.open().and_then(OpenBatch::oldest_ms);
-                // A newer record may be waiting for the very fence that asks.
-                let waits = stream.step.waits_at_ms.is_some_and(|ms| ms < before_ms);
+                // A newer record may be waiting because of the very fence for which this is called.
+                let waits = stream
+                    .lead_limit
+                    .waits_at_ms
+                    .is_some_and(|ms| ms < before_ms);
                 waits
-                    || stream.sending().is_behind(before_ms)
+                    || stream.flow().is_behind(before_ms)
                     || open_ms.is_some_and(|ms| ms < before_ms)
             })
         })
     }
 
-    /// Where the backlog begins that a new record of this target would have to wait for. That of
-    /// other tenants is no part of it, and neither are the targets that are left behind.
-    pub fn backlog_from(&self, target: &Target) -> Position {
+    /// The start of the backlog that a new record of this target would have to wait for. It
+    /// excludes other tenants, and the targets that are left behind.
+    pub fn backlog_start(&self, target: &Target) -> Position {
         let index = match &self.routing.tenants {
-            Some(all) => self.dealer.indexes.get(tenant_of(&all.label, target)),
+            Some(all) => self
+                .dispatcher
+                .tenant_indexes
+                .get(tenant_of(&all.label, target)),
             None => Some(&0),
         };
         let streams = index.into_iter().flat_map(|at| &self.tenants[*at].streams);
-        let starts = streams.map(|stream| stream.awaited_from(self.dealer.head));
-        starts.min().unwrap_or(self.dealer.head)
+        let starts = streams.map(|stream| stream.backlog_start(self.dispatcher.head));
+        starts.min().unwrap_or(self.dispatcher.head)
     }
 
-    /// Whether a tenant has samples, and the receiver has taken none of it from this queue.
+    /// Whether some tenant has samples, but the receiver has accepted none of them from this queue.
     pub fn awaits_first_success(&self) -> bool {
-        let mut first = self.tenants.iter().map(|one| &one.streams[0]);
-        first.any(|one| !one.sending().has_progressed() && one.oldest().is_some())
+        let mut first = self.tenants.iter().map(|tenant| &tenant.streams[0]);
+        first.any(|stream| !stream.flow().has_progressed() && stream.oldest().is_some())
     }
 
     /// Whether nothing can be sent until a failing request succeeds.
     pub fn is_stalled(&self) -> bool {
-        let mut sending = self.streams().filter(|one| !one.is_paused).peekable();
-        sending.peek().is_some() && sending.all(|one| one.sending().is_stalled())
+        let mut sending = self.streams().filter(|stream| !stream.is_paused).peekable();
+        sending.peek().is_some() && sending.all(|stream| stream.flow().is_stalled())
     }
 
     /// Whether everything read is acknowledged. After `flush`, records at fences do not count.
@@ -124,51 +142,54 @@ impl EndpointQueue {
     }
 
     /// Whether `samples_pending` has each unsent sample exactly once, given that the last poll has
-    /// reached the end of the log.
+    /// reached the end of the WAL.
     pub fn has_read_all(&self) -> bool {
         let is_counted = |Stream { lanes, inbox, .. }: &Stream| {
-            let taken = (inbox.first()).map_or(0, |it| inbox.read.samples_taken_of(it.position));
+            let taken = inbox
+                .first()
+                .map_or(0, |entry| inbox.read.samples_taken_of(entry.position));
             lanes.oldest().is_none() && taken == 0
         };
-        !self.dealer.is_fenced && self.streams().all(is_counted)
+        !self.dispatcher.is_fenced && self.streams().all(is_counted)
     }
 
     /// Whether a fence is closed, or a lane has yet to merge.
     pub(in crate::queue) fn is_holding(&self) -> bool {
-        !self.fences.is_empty() || self.streams().any(|one| one.lanes.oldest().is_some())
+        !self.fences.is_empty() || self.streams().any(|stream| stream.lanes.oldest().is_some())
     }
 
-    /// Whether a fence is closed in the log being read, and no stop is under way.
-    pub(in crate::queue) fn awaits_release(&self) -> bool {
-        !self.is_flushing && self.fences.gate("").closed().next().is_some()
+    /// Whether a fence is closed in the WAL being read, and no stop is under way.
+    pub(in crate::queue) fn has_closed_fence(&self) -> bool {
+        !self.is_flushing && self.fences.gate("").closed_fences().next().is_some()
     }
 
     /// Whether all that is read and unacknowledged belongs to tenants or targets that keep failing.
     pub fn has_only_failing_tenants(&self, now: Now) -> bool {
-        let is_down = |answer: &LastAnswer| now.unix_ms - answer.since_ms >= DOWN_AFTER_MS;
-        let is_futile = |stream: &Stream| {
-            let is_down = stream.is_failing && stream.sending().answers().0.is_some_and(is_down);
-            let is_sent = stream.oldest_flowing().is_none()
-                && stream.sending().oldest_ms().is_none()
-                && stream.lanes.behind().is_none();
+        let is_down = |response: &LastAnswer| now.unix_ms - response.since_ms >= DOWN_AFTER_MS;
+        let is_not_worth_waiting = |stream: &Stream| {
+            let is_down = stream.is_failing && stream.flow().responses().0.is_some_and(is_down);
+            let is_sent = stream.oldest_not_late().is_none()
+                && stream.flow().oldest_ms().is_none()
+                && stream.lanes.catch_up_position().is_none();
             is_sent || (self.has_tenants() && (is_down || stream.is_paused))
         };
-        self.streams().all(is_futile)
+        self.streams().all(is_not_worth_waiting)
     }
 
-    /// Whether a response leads to the next request.
+    /// Whether the next request may be waiting for a response, as during a search for refused
+    /// series.
     pub fn is_searching(&self) -> bool {
         match self.has_tenants() {
-            _ if self.has_late() => true,
-            true => self.turns.awaits_answer,
-            false => self.is_split || self.tenants[0].newest().sending().is_searching(),
+            _ if self.has_late_targets() => true,
+            true => self.turns.awaits_response,
+            false => self.is_split || self.tenants[0].newest_stream().flow().is_searching(),
         }
     }
 
     pub(super) fn requests_in_flight(&self) -> u32 {
         match self.has_tenants() {
             true => self.turns.in_flight.len() as u32,
-            false => self.streams().map(|one| one.sending().in_flight()).sum(),
+            false => self.streams().map(|stream| stream.flow().in_flight()).sum(),
         }
     }
 
@@ -176,9 +197,9 @@ impl EndpointQueue {
     pub fn stats(&self) -> QueueStats {
         let mut stats = self.pipeline.sender.stats();
         stats.requests_in_flight = self.requests_in_flight();
-        stats.timestamp_ms_oldest_pending = self.streams().filter_map(Stream::lags_since_ms).min();
+        stats.timestamp_ms_oldest_pending = self.streams().filter_map(Stream::lag_start_ms).min();
         for stream in self.streams() {
-            stream.sending().add_to(&mut stats);
+            stream.flow().add_to_stats(&mut stats);
             let open = stream.open().map_or(0, OpenBatch::samples);
             stats.samples_pending += stream.inbox.samples() + u64::from(open);
         }
@@ -187,99 +208,109 @@ impl EndpointQueue {
 
     /// The counters and gauges of tenants, replicas and `fresh_first`.
     pub fn routing_stats(&self, now: Now) -> RoutingStats {
-        let is_held = |one: &Tenant| {
-            one.streams
+        let is_held = |tenant: &Tenant| {
+            tenant
+                .streams
                 .iter()
                 .any(|stream| stream.lanes.oldest().is_some())
-                && one
+                && tenant
                     .oldest_ms()
                     .is_some_and(|at_ms| now.unix_ms - at_ms >= HELD_LATE_MS)
         };
         let tenants = self.tenants.iter().filter(|_| self.has_tenants());
-        let late = tenants.filter(|one| one.is_late() || is_held(one));
+        let late = tenants.filter(|tenant| tenant.is_late() || is_held(tenant));
         let worst = || {
-            let mut orders = [Order::WindowTooSmall, Order::FreshFirst, Order::Unknown].into_iter();
-            let found = orders.find(|order| self.tenants.iter().any(|one| one.order == *order));
-            found.unwrap_or(Order::OldestFirst)
+            let mut orders = [
+                SendOrder::WindowTooSmall,
+                SendOrder::FreshFirst,
+                SendOrder::Unknown,
+            ]
+            .into_iter();
+            let found =
+                orders.find(|order| self.tenants.iter().any(|tenant| tenant.order == *order));
+            found.unwrap_or(SendOrder::OldestFirst)
         };
-        let counted = self.pipeline.sender.counted();
+        let counted = self.pipeline.sender.totals();
         RoutingStats {
-            tenants: self.dealer.seats.count(),
-            late_tenants: late.map(|one| self.stats_of(one, now)).collect(),
-            unroutable: self.dealer.unroutable.map(|(samples, _)| samples),
-            order: self.window_ms().map(|_| worst()),
+            tenants: self.dispatcher.tenant_permits.count(),
+            late_tenants: late.map(|tenant| self.stats_of(tenant, now)).collect(),
+            unroutable: self.dispatcher.unroutable.map(|(samples, _)| samples),
+            order: self.out_of_order_window_ms().map(|_| worst()),
             deduplicated: counted.deduplicated,
             sent_as_plain: counted.sent_as_plain,
-            tally: counted.tally,
-            has_come_too_late: counted.has_come_too_late,
+            accounting: counted.accounting,
+            has_late_refusal: counted.has_late_refusal,
             dropped: counted.dropped,
         }
     }
 
-    /// The tenant of the targets whose label has this value, which is empty if they lack it. `None`
-    /// without `tenant`.
-    pub fn tenant(&self, value: &str, now: Now) -> Option<Result<TenantStats, Unroutable>> {
+    /// The stats of the tenant with this label value, which is empty for targets without the label.
+    /// `None` if the endpoint has no `tenant` setting.
+    pub fn tenant_stats(&self, value: &str, now: Now) -> Option<Result<TenantStats, Unroutable>> {
         let settings = self.routing.tenants.as_ref()?;
-        Some(self.find(value).and_then(|index| match index {
+        Some(self.find_tenant(value).and_then(|index| match index {
             Some(index) => Ok(self.stats_of(&self.tenants[index], now)),
-            None if self.dealer.seats.count() >= settings.count_max as usize => {
+            None if self.dispatcher.tenant_permits.count() >= settings.count_max as usize => {
                 Err(Unroutable::TooMany)
             }
             None => Ok(TenantStats {
                 id: settings.name_of(value).to_owned(),
                 lag_ms: 0,
-                answer: None,
+                response: None,
             }),
         }))
     }
 
     fn stats_of(&self, tenant: &Tenant, now: Now) -> TenantStats {
-        let oldest_ms = tenant
-            .streams
-            .iter()
-            .filter_map(Stream::lags_since_ms)
-            .min();
+        let oldest_ms = tenant.streams.iter().filter_map(Stream::lag_start_ms).min();
         let lag_ms = oldest_ms.map_or(0, |at_ms| now.unix_ms.saturating_sub(at_ms));
         TenantStats {
-            id: self.settings().name_of(&tenant.id).to_owned(),
+            id: self.tenant_settings().name_of(&tenant.id).to_owned(),
             lag_ms: lag_ms.max(0) as u64,
-            answer: tenant.answers().0.cloned(),
+            response: tenant.responses().0.cloned(),
         }
     }
 
     /// The latest response and the latest error response.
-    pub fn answers(&self) -> (Option<&LastAnswer>, Option<&LastAnswer>) {
+    pub fn responses(&self) -> (Option<&LastAnswer>, Option<&LastAnswer>) {
         match self.has_tenants() {
-            true => (self.turns.answers.0.as_ref(), self.turns.answers.1.as_ref()),
-            false => self.tenants[0].answers(),
+            true => (
+                self.turns.responses.0.as_ref(),
+                self.turns.responses.1.as_ref(),
+            ),
+            false => self.tenants[0].responses(),
         }
     }
 
     /// Keeps the response that a tenant has just got, with the tenant's name if it is an error.
-    pub(super) fn collect_answer(&mut self, index: usize, now: Now) {
+    pub(super) fn collect_response(&mut self, index: usize, now: Now) {
         let tenant = &self.tenants[index];
         if let Some(settings) = &self.routing.tenants
-            && let Some(answer) = tenant.answers().0.filter(|it| it.at_ms == now.unix_ms)
+            && let Some(response) = tenant
+                .responses()
+                .0
+                .filter(|response| response.at_ms == now.unix_ms)
         {
-            let mut answer = answer.clone();
-            if answer.status / 100 != 2 {
+            let mut response = response.clone();
+            if response.status / 100 != 2 {
                 let name = settings.name_of(&tenant.id);
-                answer.text = format!("tenant {name}: {}", answer.text).into();
-                self.turns.answers.1 = Some(answer.clone());
+                response.text = format!("tenant {name}: {}", response.text).into();
+                self.turns.responses.1 = Some(response.clone());
             }
-            self.turns.answers.0 = Some(answer);
+            self.turns.responses.0 = Some(response);
         }
     }
 
     /// Takes over a tenant's notices, and adds its name to them.
     pub(super) fn collect_notices(&mut self, index: usize) {
         let streams = self.tenants[index].streams.iter_mut();
-        for mut notice in Vec::from_iter(streams.flat_map(|one| one.batches.closed.take_notices()))
+        for mut notice in
+            Vec::from_iter(streams.flat_map(|stream| stream.batches.flow.take_notices()))
         {
             if let Some(settings) = &self.routing.tenants {
                 let name = settings.name_of(&self.tenants[index].id);
                 match &mut notice {
-                    Notice::Recovered if self.streams().any(|one| one.is_failing) => continue,
+                    Notice::Recovered if self.streams().any(|stream| stream.is_failing) => continue,
                     Notice::Recovered => {}
                     Notice::ConfigFault { reason: text, .. }
                     | Notice::Retrying { answer: text }
@@ -313,7 +344,7 @@ impl EndpointQueue {
     pub fn refused_series(&self) -> Vec<RefusedSeries> {
         let shown = self
             .streams()
-            .flat_map(|one| one.sending().refused_series(None));
+            .flat_map(|stream| stream.flow().refused_series(None));
         shown.take(REFUSED_SHOWN_MAX).cloned().collect()
     }
 
@@ -321,7 +352,7 @@ impl EndpointQueue {
     pub fn refused_series_of(&self, target: u64, count_max: usize) -> Vec<RefusedSeries> {
         let shown = self
             .streams()
-            .flat_map(|one| one.sending().refused_series(Some(target)));
+            .flat_map(|stream| stream.flow().refused_series(Some(target)));
         shown.take(count_max).cloned().collect()
     }
 
@@ -331,17 +362,20 @@ impl EndpointQueue {
         self.pipeline.batcher.memory_bytes() + own
     }
 
-    /// The divisions that have cost a tenant credit.
+    /// The number of a tenant's request splits that have cost credit.
     #[cfg(test)]
     pub(crate) fn paid_divisions(&self, tenant: &str) -> u64 {
-        let own = self.tenants.iter().filter(|one| *one.id == *tenant);
-        let streams = own.flat_map(|one| &one.streams);
-        streams.map(|one| one.sending().paid_divisions()).sum()
+        let own = self
+            .tenants
+            .iter()
+            .filter(|other_tenant| *other_tenant.id == *tenant);
+        let streams = own.flat_map(|tenant| &tenant.streams);
+        streams.map(|stream| stream.flow().paid_divisions()).sum()
     }
 
     /// The size of the bodies of all closed batches.
     #[cfg(test)]
     pub(crate) fn batch_bytes(&self) -> usize {
-        self.streams().map(|one| one.sending().bytes()).sum()
+        self.streams().map(|stream| stream.flow().bytes()).sum()
     }
 }

@@ -1,8 +1,8 @@
 //! Holds the streams of one tenant. An endpoint without `tenant` has one tenant, with an empty id.
 
-use super::seats::Seat;
-use crate::queue::fences::{Fences, Gate};
-use crate::queue::routing_reports::Order;
+use super::tenant_permits::TenantPermit;
+use crate::queue::fences::{FenceGate, Fences};
+use crate::queue::routing_reports::SendOrder;
 use crate::queue::stats::LastAnswer;
 use crate::queue::stream::Stream;
 use ahash::AHashMap;
@@ -13,13 +13,14 @@ use std::sync::{Arc, Weak};
 pub(super) struct Tenant {
     /// The label's value, which is empty for the default tenant.
     pub(super) id: Arc<str>,
-    pub(super) seat: Option<Seat>,
+    pub(super) permit: Option<TenantPermit>,
     /// In the order of their ranges, of which the last has no end. Only `fresh_first` makes more
     /// than one.
     pub(super) streams: Vec<Stream>,
-    pub(super) order: Order,
+    pub(super) order: SendOrder,
     /// The time and the number of finished samples at which `fresh_first` began to measure.
-    pub(super) measured_from: Option<(u64, u64)>,
+    pub(super) measurement_start: Option<(u64, u64)>,
+    /// Whether one of its requests has had no response for `turns::HANGING_MS`.
     pub(super) is_hanging: bool,
     pub(super) in_flight: usize,
     pub(super) used_at_ms: u64,
@@ -33,23 +34,25 @@ pub(super) fn tenant_of<'a>(label: &str, target: &'a Target) -> &'a str {
     found.map_or("", |(_, value)| value)
 }
 
-/// The fences that hold for a tenant's stream with this `number`. The later ones ignore all fences,
-/// since they send only while the receiver's window takes older samples.
-pub(super) fn gate<'a>(fences: &'a Fences, id: &'a str, number: usize) -> Gate<'a> {
+/// The fences that apply to a tenant's stream with this `number`. All streams but the first ignore
+/// fences, since they send only while the receiver's out-of-order window accepts older samples.
+pub(super) fn gate<'a>(fences: &'a Fences, id: &'a str, number: usize) -> FenceGate<'a> {
     match number {
         0 => fences.gate(id),
-        _ => Gate::default(),
+        _ => FenceGate::default(),
     }
 }
 
 impl Tenant {
-    pub(super) fn new(seat: Option<Seat>, stream: Stream, now_ms: u64) -> Self {
+    pub(super) fn new(permit: Option<TenantPermit>, stream: Stream, now_ms: u64) -> Self {
         Self {
-            id: (seat.as_ref()).map_or_else(Arc::default, |seat| seat.id.clone()),
-            seat,
+            id: permit
+                .as_ref()
+                .map_or_else(Arc::default, |permit| permit.id.clone()),
+            permit,
             streams: vec![stream],
-            order: Order::OldestFirst,
-            measured_from: None,
+            order: SendOrder::OldestFirst,
+            measurement_start: None,
             is_hanging: false,
             in_flight: 0,
             used_at_ms: now_ms,
@@ -57,7 +60,7 @@ impl Tenant {
         }
     }
 
-    pub(super) fn newest(&self) -> &Stream {
+    pub(super) fn newest_stream(&self) -> &Stream {
         &self.streams[self.streams.len() - 1]
     }
 
@@ -65,14 +68,14 @@ impl Tenant {
         self.streams.len() > 1
     }
 
-    /// Whether it fails, hangs or has a backlog.
+    /// Whether the tenant's requests fail or hang, or it has a backlog.
     pub(super) fn is_late(&self) -> bool {
         let first = &self.streams[0];
         self.is_split()
             || self.is_hanging
             || first.is_failing
-            || first.lanes.behind().is_some()
-            || first.sending().has_late()
+            || first.lanes.catch_up_position().is_some()
+            || first.flow().has_late_targets()
     }
 
     pub(super) fn oldest_ms(&self) -> Option<i64> {
@@ -80,9 +83,9 @@ impl Tenant {
     }
 
     /// The latest response and the latest error response.
-    pub(super) fn answers(&self) -> (Option<&LastAnswer>, Option<&LastAnswer>) {
-        let all = || self.streams.iter().map(|one| one.sending().answers());
-        let time = |answer: &&LastAnswer| answer.at_ms;
+    pub(super) fn responses(&self) -> (Option<&LastAnswer>, Option<&LastAnswer>) {
+        let all = || self.streams.iter().map(|stream| stream.flow().responses());
+        let time = |response: &&LastAnswer| response.at_ms;
         let last = all().filter_map(|(last, _)| last).max_by_key(time);
         (last, all().filter_map(|(_, error)| error).max_by_key(time))
     }

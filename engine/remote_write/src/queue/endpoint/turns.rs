@@ -2,14 +2,14 @@
 //!
 //! The shards that are sending share `max_shards`, so each has an *allowance* of requests in
 //! flight. A request that takes long stops counting against it, and its tenant starts no more.
-//! Tenants whose requests fail go last, with one each.
+//! Tenants whose requests fail go last, with one request each.
 
 use super::EndpointQueue;
-use super::seats::Count;
 use super::tenant::{Tenant, gate};
+use super::tenant_permits::CloneCounter;
 use crate::compress::request::Message;
 use crate::encode::metadata::Metadata;
-use crate::queue::reader::{Filled, PENDING_MS};
+use crate::queue::reader::{PENDING_RETRY_MS, StopReason};
 use crate::queue::stats::LastAnswer;
 use crate::queue::stream::Stream;
 use crate::queue::{Now, Polled, Request, RequestId};
@@ -18,40 +18,42 @@ use std::sync::{Arc, Weak};
 
 /// From this age on, a request counts as hanging.
 const HANGING_MS: u64 = 1_000;
-/// A shard has this allowance whatever the others use.
+/// A shard may have this many requests in flight, however many the other shards use.
 const ALLOWANCE_MIN: usize = 2;
-/// With the hanging ones, at most this many times all allowances are in flight. Failing tenants get
-/// half of that.
-const ALLOWANCES_MAX: usize = 4;
+/// Including hanging requests, at most this many times the sum of all allowances is in flight.
+/// Failing tenants may use half of that.
+const OVERCOMMIT_FACTOR: usize = 4;
 /// About the most samples that one poll encodes.
 const SAMPLES_MAX: u64 = 10_000;
 /// A stream with unfinished work is polled at least this often, like any other queue.
-const LOOK_MS: u64 = 1_000;
+const POLL_INTERVAL_MS_MAX: u64 = 1_000;
 
 #[derive(Debug)]
-pub(super) struct InFlight {
+pub(super) struct TenantRequest {
     id: RequestId,
     tenant: Arc<str>,
     since_ms: u64,
-    /// Its entries in the counts of `Seats`. All requests of a queue share that of the sender.
-    sender: Arc<Count>,
-    _request: Count,
-    prompt: Option<Count>,
+    /// The request's entries in the counters of `TenantPermits`. All requests of a queue share the
+    /// `sender` entry.
+    sender: Arc<CloneCounter>,
+    _request: CloneCounter,
+    responsive: Option<CloneCounter>,
 }
 
+/// The state of scheduling tenants' requests in round-robin order.
 #[derive(Debug, Default)]
-pub(super) struct Turns {
+pub(super) struct TenantScheduler {
     shard_count: usize,
-    pub(super) in_flight: Vec<InFlight>,
+    pub(super) in_flight: Vec<TenantRequest>,
     /// For each `rank`, the tenant whose turn is next.
     next: [usize; 3],
     /// Whether a stream cannot go on until a response arrives.
-    pub(super) awaits_answer: bool,
+    pub(super) awaits_response: bool,
     /// The latest response of any tenant, and the latest error response.
-    pub(super) answers: (Option<LastAnswer>, Option<LastAnswer>),
+    pub(super) responses: (Option<LastAnswer>, Option<LastAnswer>),
 }
 
-impl Turns {
+impl TenantScheduler {
     pub(super) fn new(shard_count: usize) -> Self {
         Self {
             shard_count,
@@ -71,20 +73,20 @@ impl EndpointQueue {
         let mut hanging = 0;
         for request in &mut self.turns.in_flight {
             if now.monotonic_ms >= request.since_ms + HANGING_MS {
-                self.tenants[self.dealer.indexes[&request.tenant]].is_hanging = true;
-                request.prompt = None;
+                self.tenants[self.dispatcher.tenant_indexes[&request.tenant]].is_hanging = true;
+                request.responsive = None;
                 hanging += 1;
             }
         }
-        let (head, again) = self.deal(source, now);
-        self.keep_step(now);
+        let (head, again) = self.dispatch(source, now);
+        self.sync_watermarks(now);
         let (has_worked, mut wake_at_ms) = self.take_turns(hanging, now, free, out);
-        if [head, again].contains(&Filled::Pending) {
-            wake_at_ms = wake_at_ms.min(now.monotonic_ms + PENDING_MS);
+        if [head, again].contains(&StopReason::Pending) {
+            wake_at_ms = wake_at_ms.min(now.monotonic_ms + PENDING_RETRY_MS);
         }
         Polled {
-            more: has_worked || [head, again].contains(&Filled::More),
-            at_end: head == Filled::AtEnd,
+            more: has_worked || [head, again].contains(&StopReason::PollLimit),
+            at_end: head == StopReason::AtEnd,
             wake_at_ms: Some(wake_at_ms).filter(|at_ms| *at_ms < u64::MAX),
         }
     }
@@ -94,11 +96,11 @@ impl EndpointQueue {
         let stream = &tenant.streams[number];
         let is_backlog = || match tenant.is_split() {
             true => number + 1 < tenant.streams.len(),
-            false => stream.lanes.behind().is_some(),
+            false => stream.lanes.catch_up_position().is_some(),
         };
         match stream.is_failing {
             true => 2,
-            false => usize::from(self.window_ms().is_some() && is_backlog()),
+            false => usize::from(self.out_of_order_window_ms().is_some() && is_backlog()),
         }
     }
 
@@ -111,42 +113,53 @@ impl EndpointQueue {
         free: u32,
         out: &mut Vec<Request>,
     ) -> (bool, u64) {
-        let (mut has_worked, mut wake_at_ms, now_ms) = (false, u64::MAX, now.monotonic_ms);
-        let (count, out_max, mut samples) = (self.tenants.len(), out.len() + free as usize, 0);
-        self.turns.awaits_answer = false;
-        let has_backlogs = self.window_ms().is_some();
+        let mut has_worked = false;
+        let mut wake_at_ms = u64::MAX;
+        let now_ms = now.monotonic_ms;
+        let count = self.tenants.len();
+        let out_max = out.len() + free as usize;
+        let mut samples = 0;
+        self.turns.awaits_response = false;
+        let has_backlogs = self.out_of_order_window_ms().is_some();
         for rank in (0..3).filter(|rank| *rank != 1 || has_backlogs) {
             let start = self.turns.next[rank];
             for index in (start..start + count).map(|index| index % count) {
                 for number in 0..self.tenants[index].streams.len() {
                     let tenant = &self.tenants[index];
                     let stream = &tenant.streams[number];
-                    if stream.is_paused || stream.step.is_ahead || self.rank(tenant, number) != rank
+                    if stream.is_paused
+                        || stream.lead_limit.is_ahead
+                        || self.rank(tenant, number) != rank
                     {
                         continue;
                     }
                     let records_ms = self.records_due_ms(stream, now);
                     let due_ms = stream.wake_at_ms.min(records_ms);
                     if due_ms > now_ms {
-                        self.turns.awaits_answer |= stream.is_blocked;
+                        self.turns.awaits_response |= stream.is_blocked;
                         wake_at_ms = wake_at_ms.min(due_ms);
                         continue;
                     }
                     let free = out_max.saturating_sub(out.len());
-                    match self.free_for(tenant, stream, hanging).min(free) {
-                        0 => self.turns.awaits_answer = true,
+                    match self.requests_allowed(tenant, stream, hanging).min(free) {
+                        0 => self.turns.awaits_response = true,
                         _ if samples >= SAMPLES_MAX => {}
                         free => {
                             let are_due = records_ms <= now_ms;
-                            samples += self.take_turn((index, number), are_due, now, (free, out));
-                            (self.turns.next[rank], has_worked) = (index + 1, true);
+                            samples += self.take_turn(index, number, are_due, now, free, out);
+                            self.turns.next[rank] = index + 1;
+                            has_worked = true;
                         }
                     }
                 }
             }
         }
-        let awaited = (self.turns.in_flight.iter()).filter(|_| self.turns.awaits_answer);
-        let hanging_at = awaited.map(|one| one.since_ms + HANGING_MS);
+        let awaited = self
+            .turns
+            .in_flight
+            .iter()
+            .filter(|_| self.turns.awaits_response);
+        let hanging_at = awaited.map(|flight| flight.since_ms + HANGING_MS);
         let hanging_at = hanging_at.filter(|at_ms| *at_ms > now_ms);
         (has_worked, hanging_at.fold(wake_at_ms, u64::min))
     }
@@ -159,21 +172,24 @@ impl EndpointQueue {
         }
         let is_full = inbox.samples() >= self.options.endpoint.queue.samples_per_send_max.into();
         let is_urgent = self.is_flushing
-            || stream.step.limit_ms.is_some()
-            || self.pipeline.batcher.is_hurried(now);
-        match is_full || inbox.is_half_full() || self.dealer.is_crowded(stream) || is_urgent {
+            || stream.lead_limit.limit_ms.is_some()
+            || self.pipeline.batcher.is_sending_early(now);
+        match is_full || inbox.is_half_full() || self.dispatcher.is_over_budget(stream) || is_urgent
+        {
             true => 0,
             false => inbox.due_ms,
         }
     }
 
-    /// How many requests the stream may start while so many of all tenants are `hanging`.
-    fn free_for(&self, tenant: &Tenant, stream: &Stream, hanging: usize) -> usize {
+    /// How many requests the stream may start, given the number of `hanging` requests of all
+    /// tenants.
+    fn requests_allowed(&self, tenant: &Tenant, stream: &Stream, hanging: usize) -> usize {
         let requests_max = self.options.endpoint.queue.requests_in_flight_max as usize;
-        let (seats, in_flight) = (&self.dealer.seats, self.turns.in_flight.len());
-        let senders = seats.senders.get() + usize::from(in_flight == 0);
-        let of_others = seats
-            .prompt_requests
+        let tenant_permits = &self.dispatcher.tenant_permits;
+        let in_flight = self.turns.in_flight.len();
+        let senders = tenant_permits.senders.get() + usize::from(in_flight == 0);
+        let of_others = tenant_permits
+            .responsive_requests
             .get()
             .saturating_sub(in_flight - hanging);
         let unused = requests_max.saturating_sub(of_others);
@@ -181,59 +197,70 @@ impl EndpointQueue {
             .div_ceil(senders)
             .min(unused)
             .max(ALLOWANCE_MIN);
-        let all_max = requests_max.max(ALLOWANCE_MIN * self.turns.shard_count) * ALLOWANCES_MAX;
+        let all_max = requests_max.max(ALLOWANCE_MIN * self.turns.shard_count) * OVERCOMMIT_FACTOR;
         let (own_max, all_max) = match (tenant.is_hanging, stream.is_failing) {
             (true, _) => return 0,
             (false, true) => (1, all_max / 2),
             (false, false) => (allowance / 2, all_max),
         };
-        (own_max.saturating_sub(tenant.in_flight))
+        own_max
+            .saturating_sub(tenant.in_flight)
             .min(allowance.saturating_sub(in_flight - hanging))
-            .min(all_max.saturating_sub(seats.requests.get()))
+            .min(all_max.saturating_sub(tenant_permits.requests.get()))
     }
 
     /// Sends the due requests of a tenant's stream. Returns how many samples have left its inbox.
     fn take_turn(
         &mut self,
-        (index, number): (usize, usize),
+        index: usize,
+        number: usize,
         are_due: bool,
         now: Now,
-        (free, out): (usize, &mut Vec<Request>),
+        free: usize,
+        out: &mut Vec<Request>,
     ) -> u64 {
-        let (tenant, pipeline) = (&mut self.tenants[index], &mut self.pipeline);
+        let tenant = &mut self.tenants[index];
+        let pipeline = &mut self.pipeline;
         let stream = &mut tenant.streams[number];
-        if stream.sending().is_metadata_due(now) {
-            tenant.layouts.retain(|_, one| one.strong_count() > 0);
+        if stream.flow().is_metadata_due(now) {
+            tenant.layouts.retain(|_, layout| layout.strong_count() > 0);
             tenant.layouts.shrink_to_fit();
             if !stream.is_failing && pipeline.sender.form().message == Message::V1 {
                 let layouts = tenant.layouts.values().filter_map(Weak::upgrade);
                 layouts.for_each(|layout| pipeline.batcher.metadata().observe(&layout));
             }
         }
-        let (before, samples, bytes) = (out.len(), stream.inbox.samples(), stream.inbox.bytes());
-        let polled = stream.send_dealt(pipeline, are_due, now, (free as u32, out));
+        let before = out.len();
+        let samples = stream.inbox.samples();
+        let bytes = stream.inbox.bytes();
+        let polled = stream.send_from_inbox(pipeline, are_due, now, free as u32, out);
         stream.assert_fenced(gate(&self.fences, &tenant.id, number));
         // No tenant may get the metadata of another.
         *pipeline.batcher.metadata() = Metadata::default();
         let is_stuck = out.len() == before && stream.inbox.bytes() == bytes;
         stream.wake();
         if is_stuck {
-            let is_busy = are_due || !stream.sending().is_empty() || stream.open().is_some();
-            let look_at_ms = is_busy.then_some(now.monotonic_ms + LOOK_MS);
+            let is_busy = are_due || !stream.flow().is_empty() || stream.open().is_some();
+            let look_at_ms = is_busy.then_some(now.monotonic_ms + POLL_INTERVAL_MS_MAX);
             let due_ms = polled.wake_at_ms.into_iter().chain(look_at_ms);
-            (stream.wake_at_ms, stream.is_blocked) = (due_ms.fold(u64::MAX, u64::min), are_due);
+            stream.wake_at_ms = due_ms.fold(u64::MAX, u64::min);
+            stream.is_blocked = are_due;
         }
         tenant.in_flight += out.len() - before;
         for request in &out[before..] {
-            let seats = &self.dealer.seats;
-            let sender = self.turns.in_flight.first().map(|one| one.sender.clone());
-            self.turns.in_flight.push(InFlight {
+            let tenant_permits = &self.dispatcher.tenant_permits;
+            let sender = self
+                .turns
+                .in_flight
+                .first()
+                .map(|flight| flight.sender.clone());
+            self.turns.in_flight.push(TenantRequest {
                 id: request.id,
                 tenant: tenant.id.clone(),
                 since_ms: now.monotonic_ms,
-                sender: sender.unwrap_or_else(|| Arc::new(seats.senders.clone())),
-                _request: seats.requests.clone(),
-                prompt: Some(seats.prompt_requests.clone()),
+                sender: sender.unwrap_or_else(|| Arc::new(tenant_permits.senders.clone())),
+                _request: tenant_permits.requests.clone(),
+                responsive: Some(tenant_permits.responsive_requests.clone()),
             });
         }
         let samples = samples - stream.inbox.samples();
@@ -243,8 +270,12 @@ impl EndpointQueue {
 
     /// The name of the tenant of the request `id`, which is in flight.
     pub(super) fn tenant_of_request(&self, id: RequestId) -> Option<&str> {
-        let request = self.turns.in_flight.iter().rfind(|one| one.id == id)?;
-        Some(self.settings().name_of(&request.tenant))
+        let request = self
+            .turns
+            .in_flight
+            .iter()
+            .rfind(|flight| flight.id == id)?;
+        Some(self.tenant_settings().name_of(&request.tenant))
     }
 
     /// Notes that the request `id` has ended, and returns the index of its tenant.
@@ -252,8 +283,12 @@ impl EndpointQueue {
         if !self.has_tenants() {
             return Some(0);
         }
-        let at = self.turns.in_flight.iter().position(|one| one.id == id)?;
-        let index = self.dealer.indexes[&self.turns.in_flight.swap_remove(at).tenant];
+        let at = self
+            .turns
+            .in_flight
+            .iter()
+            .position(|flight| flight.id == id)?;
+        let index = self.dispatcher.tenant_indexes[&self.turns.in_flight.swap_remove(at).tenant];
         self.tenants[index].in_flight -= 1;
         self.tenants[index].is_hanging = false;
         Some(index)

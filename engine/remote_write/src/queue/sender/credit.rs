@@ -6,20 +6,21 @@
 const CREDIT_MAX: u32 = 128;
 
 #[derive(Debug, Default)]
-pub(super) struct Credit {
-    /// How much is missing of the maximum.
+pub(super) struct DivisionBudget {
+    /// How far the credit is below `CREDIT_MAX`.
     used: u32,
     #[cfg(test)]
     pub(super) divisions: u64,
 }
 
-impl Credit {
+impl DivisionBudget {
     pub(super) fn earn(&mut self) {
         self.used = self.used.saturating_sub(1);
     }
 
-    /// Pays for a division if there is enough credit. For each of the `doubts` that it will save
-    /// many samples, a quarter of the credit is kept for better ones.
+    /// Pays for a division if there is enough credit. Each of the `doubts` is a sign that the
+    /// division will save few samples, and reserves a quarter of the credit for more promising
+    /// divisions.
     pub(super) fn spend(&mut self, doubts: [bool; 3]) -> bool {
         let kept = doubts.map(u32::from).iter().sum::<u32>() * CREDIT_MAX / 4;
         let has_enough = self.used + kept < CREDIT_MAX;

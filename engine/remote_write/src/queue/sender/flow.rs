@@ -1,87 +1,87 @@
 //! Holds what a sender knows of one receiver or tenant: pieces, pauses and refused series.
 
-use super::credit::Credit;
+use super::credit::DivisionBudget;
 use super::ids::RequestId;
 use super::metadata_requests::MetadataRequests;
 use super::pacing::Pacing;
-use super::piece::{Piece, Standing, State};
+use super::piece::{Piece, PieceState, TargetStatus};
 use super::reports::Reports;
-use super::sent::Sent;
+use super::sent::SentRange;
 use super::size::SizeLimit;
-use super::suspects::{RefusedSeries, Suspects, Unsent};
+use super::suspects::{DeferredSeries, RefusedSeries, Suspects};
 use super::window::Window;
+use crate::queue::lead_limit::Probes;
 use crate::queue::retry::Backoff;
 use crate::queue::rounds::Rounds;
 use crate::queue::stats::{LastAnswer, QueueStats};
-use crate::queue::step::Tries;
-use crate::queue::{Notice, Now, QueueOptions};
+use crate::queue::{Notice, Now, QueueSettings};
 use ahash::AHashMap;
-use ringscrape_model::settings::Endpoint;
+use ringscrape_model::settings::EndpointConfig;
 use ringscrape_wal::scrape::Position;
 
 /// The state of sending to one receiver or tenant. It has no caches, buffers or counters, so that
 /// each of many tenants can have one.
 #[derive(Debug)]
 pub(crate) struct Flow {
-    pub(super) sent: Sent,
+    pub(super) sent_range: SentRange,
     pub(super) size: SizeLimit,
     pub(super) window: Window,
     pub(in crate::queue) rounds: Rounds,
     pub(super) metadata_requests: MetadataRequests,
     pub(super) pacing: Pacing,
-    pub(super) credit: Credit,
+    pub(super) credit: DivisionBudget,
     pub(super) suspects: Suspects,
     pub(super) reports: Reports,
-    pub(crate) tries: Tries,
-    /// The accepted request that began last. Those without samples prove nothing, and do not count.
-    pub(crate) accepted: Option<RequestId>,
-    /// When the receiver last stored or judged a sample that was no canary.
+    pub(crate) probes: Probes,
+    /// The highest id of an accepted request. Metadata requests prove nothing, and do not count.
+    pub(crate) last_accepted: Option<RequestId>,
+    /// When the receiver last stored, or explicitly refused, a sample other than a canary.
     pub(super) progress_ms: Option<u64>,
-    /// Whether the latest request was the repeat of a held piece.
-    pub(super) has_repeated_held: bool,
+    /// Whether the latest request was the retry of a held piece.
+    pub(super) has_retried_held: bool,
 }
 
 impl Flow {
-    pub(crate) fn new(options: &QueueOptions, now: Now) -> Self {
+    pub(crate) fn new(options: &QueueSettings, now: Now) -> Self {
         let mut flow = Self {
-            sent: Sent::new(options.highest_sent, options.run_start),
+            sent_range: SentRange::new(options.highest_sent, options.run_start),
             size: SizeLimit::new(&options.endpoint),
             window: Window::default(),
             rounds: Rounds::default(),
             metadata_requests: MetadataRequests::default(),
             pacing: Pacing::default(),
-            credit: Credit::default(),
+            credit: DivisionBudget::default(),
             suspects: Suspects::default(),
             reports: Reports::default(),
-            tries: Tries::default(),
-            accepted: None,
+            probes: Probes::default(),
+            last_accepted: None,
             progress_ms: None,
-            has_repeated_held: false,
+            has_retried_held: false,
         };
         flow.schedule_metadata(&options.endpoint, now);
         flow
     }
 
     /// See `Sender::reconfigure`.
-    pub(super) fn reconfigure(&mut self, endpoint: &Endpoint, backoff: Backoff, now: Now) {
+    pub(super) fn reconfigure(&mut self, endpoint: &EndpointConfig, backoff: Backoff, now: Now) {
         for piece in self.window.pieces_mut() {
             piece.history.backoff = backoff;
-            if let State::Due(due_ms) = &mut piece.state {
+            if let PieceState::Due(due_ms) = &mut piece.state {
                 *due_ms = now.monotonic_ms;
-                piece.stand_in = None;
+                piece.substitute = None;
             }
         }
         self.suspects.clear();
         self.rounds = Rounds::default();
         self.size = SizeLimit::new(endpoint);
         self.pacing.reset();
-        self.reports.forget_fallback();
+        self.reports.reset_fallback_notice();
         self.schedule_metadata(endpoint, now);
     }
 
     /// Notes that the receiver has accepted the samples of request `id`, or its canary.
     pub(super) fn note_accepted(&mut self, id: RequestId, now: Now) {
-        self.accepted = self.accepted.max(Some(id));
+        self.last_accepted = self.last_accepted.max(Some(id));
         self.credit.earn();
         self.end_outage(now);
         self.pacing.note_accepted();
@@ -90,7 +90,7 @@ impl Flow {
     pub(super) fn end_outage(&mut self, now: Now) {
         if self.is_stalled() {
             // What has failed in an outage says nothing about sizes.
-            self.size.doubt();
+            self.size.allow_all_sizes();
         }
         self.pacing.end_outage(now.monotonic_ms);
     }
@@ -99,7 +99,7 @@ impl Flow {
         self.progress_ms.is_some()
     }
 
-    /// Whether requests have failed for a while, and none has passed.
+    /// Whether requests have failed for a while, and none has succeeded.
     pub(crate) fn is_stalled(&self) -> bool {
         self.pacing.is_stalled()
     }
@@ -110,7 +110,7 @@ impl Flow {
             .is_some_and(|oldest_ms| oldest_ms < before_ms || self.is_stalled())
     }
 
-    pub(crate) fn schedule_metadata(&mut self, endpoint: &Endpoint, now: Now) {
+    pub(crate) fn schedule_metadata(&mut self, endpoint: &EndpointConfig, now: Now) {
         self.metadata_requests.configure(endpoint, now.monotonic_ms);
     }
 
@@ -121,12 +121,12 @@ impl Flow {
 
     /// The end of the latest record ever put in a request.
     pub(crate) fn highest_sent(&self) -> Position {
-        self.sent.highest()
+        self.sent_range.highest()
     }
 
-    /// Continues in another log. No earlier process can have sent the records after `run_start`.
-    pub(crate) fn go_on_in(&mut self, highest_sent: Position, run_start: Position) {
-        self.sent = Sent::new(highest_sent, run_start);
+    /// Continues in another WAL. No earlier process can have sent the records after `run_start`.
+    pub(crate) fn resume_in_wal(&mut self, highest_sent: Position, run_start: Position) {
+        self.sent_range = SentRange::new(highest_sent, run_start);
         self.rounds = Rounds::default();
         self.suspects.inherited.clear();
     }
@@ -136,7 +136,7 @@ impl Flow {
         self.rounds.retain(|key| self.window.has(key));
     }
 
-    /// Whether the target's next record has to stay in the log.
+    /// Whether the target's next record has to stay in the WAL.
     pub(crate) fn holds_back(&self, target: u64) -> bool {
         self.window.holds_back(target)
     }
@@ -146,17 +146,17 @@ impl Flow {
         self.window.is_late(target)
     }
 
-    /// Whether the target is held although other requests pass.
+    /// Whether the target is held although other requests succeed.
     pub(crate) fn is_left_behind(&self, target: u64) -> bool {
         self.window.is_left_behind(target)
     }
 
-    pub(crate) fn late(&self) -> impl ExactSizeIterator<Item = u64> {
-        self.window.late()
+    pub(crate) fn late_targets(&self) -> impl ExactSizeIterator<Item = u64> {
+        self.window.late_targets()
     }
 
-    pub(crate) fn has_late(&self) -> bool {
-        self.late().len() > 0
+    pub(crate) fn has_late_targets(&self) -> bool {
+        self.late_targets().len() > 0
     }
 
     /// See `Window::retain_late`.
@@ -165,24 +165,26 @@ impl Flow {
     }
 
     /// The held targets whose pieces have ended since the last call.
-    pub(crate) fn take_freed(&mut self) -> Vec<u64> {
-        self.window.take_freed()
+    pub(crate) fn take_released_targets(&mut self) -> Vec<u64> {
+        self.window.take_released_targets()
     }
 
-    /// Holds the targets that an earlier run has found late, until a request of theirs passes.
-    pub(crate) fn hold(&mut self, targets: impl Iterator<Item = u64>) {
-        self.window.hold(targets.map(|key| (key, Standing::Held)));
+    /// Holds the targets that an earlier run has found late, until a request of theirs succeeds.
+    pub(crate) fn hold_targets(&mut self, targets: impl Iterator<Item = u64>) {
+        self.window
+            .hold(targets.map(|key| (key, TargetStatus::Held)));
     }
 
-    /// Sends the series that release 0.2.0 has deferred apart from those that it has sent.
-    pub(crate) fn inherit(&mut self, unsent: AHashMap<u64, Unsent>) {
+    /// Sets the series that release 0.2.0 had deferred, so that they are sent separately from those
+    /// that it had sent.
+    pub(crate) fn inherit_deferred(&mut self, unsent: AHashMap<u64, DeferredSeries>) {
         self.suspects.inherited = unsent;
     }
 
-    /// The pieces that say something about the receiver.
-    fn awaited(&self) -> impl Iterator<Item = &Piece> {
+    /// The pieces that are not left behind. Only their failures say something about the receiver.
+    fn active_pieces(&self) -> impl Iterator<Item = &Piece> {
         let pieces = self.window.pieces().iter();
-        pieces.filter(|piece| piece.standing != Standing::LeftBehind)
+        pieces.filter(|piece| piece.target_status != TargetStatus::LeftBehind)
     }
 
     /// The target and the position of each record in a piece.
@@ -198,14 +200,14 @@ impl Flow {
             + u32::from(self.metadata_requests.is_in_flight())
     }
 
-    /// Whether the request `id` has samples that fail although others pass.
-    pub(crate) fn fails_alone(&self, id: RequestId) -> bool {
+    /// Whether the request `id` has samples that fail although others succeed.
+    pub(crate) fn is_isolated_failure(&self, id: RequestId) -> bool {
         let index = self.window.find(id);
-        index.is_some_and(|index| self.window.get(index).fails_alone())
+        index.is_some_and(|index| self.window.get(index).is_isolated_failure())
     }
 
     /// Starts with the size of requests that `other` has found for the same receiver.
-    pub(crate) fn learn_from(&mut self, other: &Self) {
+    pub(crate) fn copy_size_limit(&mut self, other: &Self) {
         self.size = other.size;
     }
 
@@ -216,18 +218,18 @@ impl Flow {
     /// The position of the oldest record in a piece.
     pub(crate) fn oldest(&self) -> Option<Position> {
         let pieces = self.window.pieces().iter();
-        pieces.map(|piece| piece.payload.first()).min()
+        pieces.map(|piece| piece.payload.first_position()).min()
     }
 
     /// The time of the oldest record in a piece that is not left behind.
     pub(crate) fn oldest_ms(&self) -> Option<i64> {
-        self.awaited().map(|piece| piece.logged_ms).min()
+        self.active_pieces().map(|piece| piece.written_ms).min()
     }
 
     /// The time of the oldest record in any piece.
     pub(crate) fn oldest_pending_ms(&self) -> Option<i64> {
         let pieces = self.window.pieces().iter();
-        pieces.map(|piece| piece.logged_ms).min()
+        pieces.map(|piece| piece.written_ms).min()
     }
 
     /// The size of all request bodies.
@@ -244,23 +246,23 @@ impl Flow {
 
     /// Whether a piece that is not left behind has failed, and is to be sent again.
     pub(crate) fn is_retrying(&self) -> bool {
-        self.awaited().any(Piece::is_repeat)
+        self.active_pieces().any(Piece::is_retry)
     }
 
     /// Whether new records would have to wait for a piece that has failed.
     pub(crate) fn is_stuck(&self) -> bool {
-        let is_in_the_way = |piece: &Piece| piece.is_repeat() && !piece.is_held();
+        let is_in_the_way = |piece: &Piece| piece.is_retry() && !piece.is_held();
         self.window.pieces().iter().any(is_in_the_way) || self.window.is_full_of_held()
     }
 
     /// Whether the next request may be waiting for a response.
     pub(crate) fn is_searching(&self) -> bool {
-        let has_next = |piece: &Piece| !piece.is_in_flight() || piece.history.trouble.is_some();
-        self.has_late() || self.window.pieces().iter().any(has_next)
+        let has_next = |piece: &Piece| !piece.is_in_flight() || piece.history.streak.is_some();
+        self.has_late_targets() || self.window.pieces().iter().any(has_next)
     }
 
     /// Adds the flow's pieces and refused series to the gauges.
-    pub(crate) fn add_to(&self, stats: &mut QueueStats) {
+    pub(crate) fn add_to_stats(&self, stats: &mut QueueStats) {
         for piece in self.window.pieces() {
             stats.samples_pending += u64::from(piece.payload.samples());
             stats.batches_pending += 1;
@@ -276,18 +278,18 @@ impl Flow {
     ) -> impl Iterator<Item = &RefusedSeries> {
         let pieces = self.window.pieces().iter();
         let wanted = pieces.filter(move |piece| target.is_none_or(|key| piece.targets == [key]));
-        let held = wanted.filter_map(|piece| piece.shown.as_deref());
-        held.chain(self.suspects.shown(target))
+        let held = wanted.filter_map(|piece| piece.failing_series.as_deref());
+        held.chain(self.suspects.refused_series(target))
     }
 
-    /// A series that holds its target, and that the log should name.
+    /// Takes a failing series that causes its target to be held, for a log message.
     pub(crate) fn take_held_notice(&mut self) -> Option<RefusedSeries> {
         self.reports.take_held()
     }
 
     /// The latest response and the latest error response.
-    pub(crate) fn answers(&self) -> (Option<&LastAnswer>, Option<&LastAnswer>) {
-        self.reports.answers()
+    pub(crate) fn responses(&self) -> (Option<&LastAnswer>, Option<&LastAnswer>) {
+        self.reports.responses()
     }
 
     pub(crate) fn take_notices(&mut self) -> Vec<Notice> {

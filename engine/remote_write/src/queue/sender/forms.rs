@@ -1,21 +1,22 @@
 //! Finds out whether a request has failed for its protocol version or compression.
 //!
-//! The form comes first: a piece that fails in zstd is repeated in snappy, and one in 2.0 is tried
-//! in 1.0. `negotiation` keeps what is learned.
+//! A request's *form* is its protocol version and compression. The form is ruled out first: a piece
+//! that fails in zstd is retried in snappy, and one in 2.0 is tried in 1.0. `negotiation` keeps
+//! what is learned.
 
 use super::Sender;
-use super::piece::StandIn;
+use super::piece::Substitute;
 use crate::compress::request::{Form, Message};
-use crate::compress::v2::rewrite::fit_first_version;
+use crate::compress::v2::rewrite::series_fitting_v1;
 use crate::queue::Now;
 use crate::queue::causes::Cause;
 use crate::queue::retry::SendResult;
-use crate::queue::verdict::{Verdict, is_judgement};
+use crate::queue::verdict::{Verdict, has_examined_samples};
 
 /// Whether the receiver could read a request's form.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Reading {
-    Read,
+enum FormSupport {
+    Supported,
     Unsupported,
     Unknown,
 }
@@ -27,9 +28,9 @@ fn is_refusal(result: &SendResult) -> bool {
 }
 
 impl Sender {
-    /// Returns the response to act on, unless the piece is just sent again in another form.
-    /// `first_failure` is that in the usual form, if this request has tried the other one.
-    pub(super) fn settle_form<'a>(
+    /// Returns the response to act on, or `None` if the piece is simply resent in another form. If
+    /// this request has tried the other form, `first_failure` is the response to the usual form.
+    pub(super) fn check_form<'a>(
         &mut self,
         index: usize,
         result: &'a SendResult,
@@ -44,16 +45,17 @@ impl Sender {
         }
         let is_stalled = self.flow.is_stalled();
         let piece = self.flow.window.get_mut(index);
-        // If the form that failed has been given up meanwhile, the failure says nothing more.
-        let first_failure = first_failure.filter(|_| piece.latest.form != self.negotiation.plain());
+        // If the form that failed has been abandoned meanwhile, that failure no longer matters.
+        let first_failure =
+            first_failure.filter(|_| piece.last_attempt.form != self.negotiation.safe_form());
         let may_have_read = was_second && !matches!(result.status(), Some(406 | 415));
         match (reading, first_failure) {
-            (Reading::Read, _) => Some(result),
-            (Reading::Unsupported, None) => None,
-            (Reading::Unknown, None) => {
+            (FormSupport::Supported, _) => Some(result),
+            (FormSupport::Unsupported, None) => None,
+            (FormSupport::Unknown, None) => {
                 (!self.try_other_form(index, result, now)).then_some(result)
             }
-            // A success that has ignored the body must not count as one.
+            // A 2xx from a receiver that ignored the body must not count as a success.
             (_, Some(failure)) if Verdict::of(result) == Verdict::Done => {
                 (!was_second).then_some(failure)
             }
@@ -66,7 +68,8 @@ impl Sender {
                 piece.has_tried_other_form = false;
                 Some(result)
             }
-            // A 2.0 that only gets errors hides what the receiver says of the samples.
+            // If 2.0 only ever gets errors, use the 1.0 response, which says more about the
+            // samples.
             (_, Some(_)) if may_have_read && (!self.negotiation.has_worked() || is_stalled) => {
                 Some(result)
             }
@@ -75,17 +78,17 @@ impl Sender {
     }
 
     /// Learns from a response whether the receiver reads the form of the piece's latest attempt.
-    fn negotiate(&mut self, index: usize, result: &SendResult, now: Now) -> Reading {
+    fn negotiate(&mut self, index: usize, result: &SendResult, now: Now) -> FormSupport {
         let negotiation = &mut self.negotiation;
         let piece = self.flow.window.get_mut(index);
-        let latest = &mut piece.latest;
+        let latest = &mut piece.last_attempt;
         if negotiation.is_unsupported(latest.form, result, now.monotonic_ms) {
             piece.history.may_have_arrived |= Verdict::of(result) == Verdict::Done;
-            return Reading::Unsupported;
+            return FormSupport::Unsupported;
         }
-        piece.history.may_have_arrived |= result.is_unclear();
-        // Another error in the fallback shows that the form was at fault. 2.0 is not given up for
-        // that once it has worked, because 1.0 cannot carry everything.
+        piece.history.may_have_arrived |= result.is_ambiguous();
+        // A different error in the fallback form shows that the preferred form was at fault. That
+        // is no reason to give up 2.0 once it has worked, because 1.0 cannot carry everything.
         let has_got_further = latest.failure.is_some_and(|(form, status)| {
             let is_cheap = form.message == Message::V1 || !negotiation.has_worked();
             is_cheap
@@ -95,59 +98,60 @@ impl Sender {
                 && status != result.status()
         });
         let is_understood = result.written().is_some() || has_got_further;
-        if is_judgement(result) || (is_refusal(result) && is_understood) {
-            negotiation.was_read(latest.form, latest.failure.take(), now.monotonic_ms);
-            return Reading::Read;
+        if has_examined_samples(result) || (is_refusal(result) && is_understood) {
+            negotiation.note_supported(latest.form, latest.failure.take(), now.monotonic_ms);
+            return FormSupport::Supported;
         }
         latest.failure = Some((latest.form, result.status()));
-        Reading::Unknown
+        FormSupport::Unknown
     }
 
-    /// Has the piece sent again at once in another form, if its form may be why it has failed.
+    /// Schedules an immediate retry in another form, if the form may be why the piece has failed.
     /// Returns whether it did.
     fn try_other_form(&mut self, index: usize, result: &SendResult, now: Now) -> bool {
         let negotiation = &self.negotiation;
         let flow = &mut *self.flow;
         let piece = flow.window.get_mut(index);
-        let form = piece.latest.form;
+        let form = piece.last_attempt.form;
         let samples = piece.payload.series;
         let Some(status) = result.status() else {
             return false;
         };
-        if form != negotiation.plain() {
+        if form != negotiation.safe_form() {
             let may_be_form = match (Verdict::of(result), status) {
                 (_, 413) => {
-                    samples == 1 || (samples <= flow.size.plain() && negotiation.is_guess(form))
+                    samples == 1
+                        || (samples <= flow.size.safe_samples() && negotiation.is_unconfirmed(form))
                 }
                 (Verdict::Busy, _) => status == 500 && result.retry_after_ms().is_none(),
                 (verdict, _) => verdict != Verdict::Down,
             };
-            piece.history.is_plain |= may_be_form;
+            piece.history.uses_safe_form |= may_be_form;
             return may_be_form && !(negotiation.has_worked() && flow.size.is_risky(samples));
         }
-        let (Some(other), None) = (negotiation.other(), result.written()) else {
+        let (Some(other), None) = (negotiation.other_form(), result.written()) else {
             return false;
         };
-        let is_doubted = negotiation.is_doubted();
+        let is_doubted = negotiation.is_on_probation();
         let is_likely = match (form.message, status) {
             (_, 415) | (Message::V2, 400 | 406) => !piece.has_tried_other_form || is_doubted,
-            (Message::V2, 500) => !piece.is_repeat() && (!negotiation.has_worked() || is_doubted),
+            (Message::V2, 500) => !piece.is_retry() && (!negotiation.has_worked() || is_doubted),
             (Message::V2, _) => is_refusal(result) && is_doubted,
             (Message::V1, _) => false,
         };
-        // An ordinary outage is a reason only to try what Prometheus would send.
+        // An ordinary outage only justifies trying a form that Prometheus would send.
         let is_possible = other.message == Message::V2
             || matches!(status, 400 | 415)
             || (form.message == Message::V2 && matches!(status, 406 | 422 | 500));
-        let has_turn = is_possible && flow.pacing.take_turn_of_other_form(now.monotonic_ms);
-        (is_likely || has_turn) && self.ask_in_form(index, other, result)
+        let has_turn = is_possible && flow.pacing.claim_other_form_try(now.monotonic_ms);
+        (is_likely || has_turn) && self.retry_in_form(index, other, result)
     }
 
-    /// Has the next attempt made in `form`, if that can carry any of the piece.
-    fn ask_in_form(&mut self, index: usize, form: Form, result: &SendResult) -> bool {
+    /// Schedules the next attempt in `form`, if that can carry any of the piece's samples.
+    fn retry_in_form(&mut self, index: usize, form: Form, result: &SendResult) -> bool {
         let payload = &self.flow.window.get(index).payload;
         if payload.form.message == Message::V2 {
-            let fit = fit_first_version(&payload.raw());
+            let fit = series_fitting_v1(&payload.raw());
             if !fit.contains(&true) {
                 return false;
             } else if fit.contains(&false) {
@@ -157,7 +161,7 @@ impl Sender {
         }
         let piece = self.flow.window.get_mut(index);
         piece.has_tried_other_form = true;
-        piece.stand_in = Some(StandIn::OtherForm(form, result.clone()));
+        piece.substitute = Some(Substitute::OtherForm(form, result.clone()));
         true
     }
 
@@ -168,7 +172,7 @@ impl Sender {
         if (payload.form.message, self.form().message) != (Message::V2, Message::V1) {
             return false;
         }
-        let fit = fit_first_version(&payload.raw());
+        let fit = series_fitting_v1(&payload.raw());
         if !fit.contains(&false) {
             return false;
         }

@@ -4,7 +4,7 @@ use super::ids::RequestId;
 use crate::compress::request::{Compression, Compressor, Message};
 use crate::encode::metadata::Metadata;
 use bytes::Bytes;
-use ringscrape_model::settings::Endpoint;
+use ringscrape_model::settings::EndpointConfig;
 
 /// Metadata is first sent this long after the start, or after its interval if that is shorter.
 const FIRST_MS: u64 = 10_000;
@@ -20,7 +20,7 @@ pub(super) struct MetadataRequests {
 
 impl MetadataRequests {
     /// Starts the schedule, at a start or a reload.
-    pub(super) fn configure(&mut self, endpoint: &Endpoint, now_ms: u64) {
+    pub(super) fn configure(&mut self, endpoint: &EndpointConfig, now_ms: u64) {
         self.interval_ms = endpoint.metadata_interval_ms.max(1);
         let due_ms = now_ms + self.interval_ms.min(FIRST_MS);
         self.due_ms = endpoint.send_metadata.then_some(due_ms);

@@ -1,14 +1,16 @@
 //! Takes closed batches, and sends each until the receiver has stored or refused all of it.
 //!
-//! The sender does not try to find out why a request has failed. It divides what fails, holds the
-//! targets that keep failing, and drops only a small piece that the receiver has refused.
+//! A *piece* is the body of one request: a closed batch, or a part of one. The sender does not try
+//! to find out why a request has failed. It divides a piece that fails, and drops only a small
+//! piece that the receiver has refused. A target that keeps failing is *held*: its later records
+//! stay in the WAL. It is *left behind* if other requests succeed meanwhile.
 //!
-//! The `window` has the `piece`s in order, and `send` makes requests of them, as fast as `pacing`
-//! allows. A response goes through `forms`, and then to `answer`, which acts on its `Verdict`:
-//! `outcome` counts what was stored, `repeat` sends again after a pause, and `refusal` divides or
+//! `window` has the pieces in order, and `send` makes requests of them, as fast as `pacing` allows.
+//! A response goes through `forms`, and then to `response`, which acts on its `Verdict`: `outcome`
+//! counts what was stored, `backoff_retry` sends again after a pause, and `refusal` divides or
 //! drops. The other modules hold state for these.
 
-mod answer;
+mod backoff_retry;
 mod canary;
 mod credit;
 mod division;
@@ -21,8 +23,8 @@ mod outcome;
 mod pacing;
 mod piece;
 mod refusal;
-mod repeat;
 mod reports;
+mod response;
 mod send;
 mod sent;
 mod size;
@@ -31,45 +33,45 @@ mod window;
 
 pub(super) use flow::Flow;
 pub use ids::RequestId;
-pub(super) use send::{Closed, Outbox};
+pub(super) use send::{ClosedBatch, Outbox};
 pub(super) use size::SizeLimit;
+pub(super) use suspects::DeferredSeries;
 pub use suspects::RefusedSeries;
-pub(super) use suspects::Unsent;
 
-use super::batch::Span;
+use super::batch::RoundSpan;
 use super::causes::{Cause, Counters};
-use super::rate::Rate;
-use super::read_point::Rest;
+use super::rate::RateLimiter;
+use super::read_point::UnsentSamples;
 use super::retry::Backoff;
 use super::stats::QueueStats;
-use super::{Now, QueueOptions};
+use super::{Now, QueueSettings};
 use crate::compress::request::{Compressor, Form};
 use ahash::AHashMap;
 use ids::RequestIds;
 use negotiation::ProtocolNegotiation;
-use ringscrape_model::settings::Endpoint;
+use ringscrape_model::settings::EndpointConfig;
 use ringscrape_wal::scrape::Position;
 use std::sync::Arc;
 
-/// While requests fail, no batch is taken if this many pieces are not held.
+/// During an outage, no new batch is taken once there are this many pieces, not counting held ones.
 const PIECES_IN_OUTAGE_MAX: usize = 4;
 
-/// The last of a queue's three parts.
+/// The last stage of a queue (reader, batcher, sender): sends batches and handles the responses.
 #[derive(Debug)]
 pub(super) struct Sender {
-    endpoint: Arc<Endpoint>,
+    endpoint: Arc<EndpointConfig>,
     compressor: Compressor,
     ids: RequestIds,
     negotiation: ProtocolNegotiation,
     stats: Counters,
     flow: Box<Flow>,
-    /// The requests that come of paid divisions, and how many they may be in a second.
-    searches: Arc<Rate>,
+    /// The rate limiter and its rate for the requests that search for refused series.
+    search_limiter: Arc<RateLimiter>,
     searches_per_s: f64,
 }
 
 impl Sender {
-    pub(super) fn new(options: &QueueOptions, now: Now) -> Self {
+    pub(super) fn new(options: &QueueSettings, now: Now) -> Self {
         Self {
             endpoint: options.endpoint.clone(),
             compressor: Compressor::new(),
@@ -77,23 +79,24 @@ impl Sender {
             negotiation: ProtocolNegotiation::new(&options.endpoint),
             stats: Counters::default(),
             flow: Box::new(Flow::new(options, now)),
-            searches: Arc::default(),
+            search_limiter: Arc::default(),
             searches_per_s: options.isolation_requests_per_s,
         }
     }
 
     /// Replaces the queue's own limit on the requests of searches by one for several queues.
-    pub(super) fn share_searches(&mut self, rate: Arc<Rate>, per_s: f64) {
-        self.searches = rate;
+    pub(super) fn share_search_limit(&mut self, rate: Arc<RateLimiter>, per_s: f64) {
+        self.search_limiter = rate;
         self.searches_per_s = per_s;
     }
 
-    pub(super) fn counted(&self) -> &Counters {
+    pub(super) fn totals(&self) -> &Counters {
         &self.stats
     }
 
-    /// Applies new settings, forgets what was learned of the receiver, and makes all repeats due.
-    pub(super) fn reconfigure(&mut self, endpoint: Arc<Endpoint>, now: Now) {
+    /// Applies new settings, forgets what was learned about the receiver, and makes all retries
+    /// due.
+    pub(super) fn reconfigure(&mut self, endpoint: Arc<EndpointConfig>, now: Now) {
         self.negotiation = ProtocolNegotiation::new(&endpoint);
         self.endpoint = endpoint;
         let backoff = self.backoff();
@@ -122,24 +125,24 @@ impl Sender {
         self.negotiation.form()
     }
 
-    pub(super) fn know_form(&mut self, form: Form) {
-        self.negotiation.know(form);
+    pub(super) fn set_known_form(&mut self, form: Form) {
+        self.negotiation.set_known_form(form);
     }
 
     /// How large new batches may be.
-    pub(super) fn size(&self) -> &SizeLimit {
+    pub(super) fn size_limit(&self) -> &SizeLimit {
         &self.flow.size
     }
 
     /// Whether neither a pause nor an older piece keeps a new batch from being sent.
-    pub(super) fn takes_batches(&self, now: Now) -> bool {
+    pub(super) fn accepts_batches(&self, now: Now) -> bool {
         let pieces = self.flow.window.pieces();
         self.flow.pacing.allows(false, now.monotonic_ms)
-            && !pieces.iter().any(|piece| piece.keeps_its_turn())
+            && !pieces.iter().any(|piece| piece.blocks_younger())
     }
 
-    /// Whether the pieces leave room for another batch.
-    pub(super) fn has_room(&self) -> bool {
+    /// Whether there are few enough pieces to take another batch.
+    pub(super) fn has_capacity(&self) -> bool {
         let mut pieces_max = self.endpoint.queue.requests_in_flight_max.max(1) as usize;
         if self.flow.pacing.is_outage() {
             pieces_max = pieces_max.min(PIECES_IN_OUTAGE_MAX);
@@ -149,25 +152,25 @@ impl Sender {
     }
 
     /// Whether the open batch, which has these `targets`, may be sent now.
-    pub(super) fn can_take(&mut self, targets: &AHashMap<u64, Span>, now: Now) -> bool {
-        !self.blocks_any(targets) && self.has_room() && self.takes_batches(now)
+    pub(super) fn can_take(&mut self, targets: &AHashMap<u64, RoundSpan>, now: Now) -> bool {
+        !self.blocks_any(targets) && self.has_capacity() && self.accepts_batches(now)
     }
 
     /// Whether a batch with these records of a target would have to wait for an earlier one.
-    pub(super) fn blocks(&self, target: u64, span: Span) -> bool {
+    pub(super) fn blocks(&self, target: u64, span: RoundSpan) -> bool {
         self.flow.window.blocks(target, span)
     }
 
     /// Whether a batch with these targets would have to wait for an earlier one.
-    pub(super) fn blocks_any(&mut self, targets: &AHashMap<u64, Span>) -> bool {
+    pub(super) fn blocks_any(&mut self, targets: &AHashMap<u64, RoundSpan>) -> bool {
         self.flow.window.conflicts(targets)
     }
 
     /// Drops the pieces that begin before `until`. Those in flight may still arrive.
-    pub(super) fn lose(&mut self, until: Position, cause: Cause) {
+    pub(super) fn drop_deleted(&mut self, until: Position, cause: Cause) {
         let window = &mut self.flow.window;
-        for piece in window.expire(|piece| piece.payload.first() < until) {
-            // The log counts the deleted records of late targets, by the parts of the cursor.
+        for piece in window.expire(|piece| piece.payload.first_position() < until) {
+            // The WAL counts the deleted records of late targets, by the parts of the cursor.
             let slices = piece.payload.slices.iter();
             let uncounted =
                 slices.filter(|slice| slice.position >= until || !window.is_late(slice.target));
@@ -176,11 +179,12 @@ impl Sender {
         }
     }
 
-    /// Counts the `rests` before `until` that the log leaves out. It counts only the records of
-    /// late targets, and those after the latest one that was put in a request, even in part.
-    pub(super) fn lose_rests(
+    /// Counts as dropped those of the unsent samples before `until` that the WAL does not count.
+    /// The WAL counts only the records of late targets, and records after the latest one that was
+    /// put in a request, even in part.
+    pub(super) fn count_deleted_unsent(
         &mut self,
-        rests: impl IntoIterator<Item = Rest>,
+        rests: impl IntoIterator<Item = UnsentSamples>,
         until: Position,
         cause: Cause,
     ) {

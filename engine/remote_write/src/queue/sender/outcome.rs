@@ -1,13 +1,13 @@
 //! Counts what has become of the samples of a piece that has ended, and tells the operator.
 
 use super::Sender;
-use super::reports::{SHOWN_BYTES_MAX, answer_text};
+use super::reports::{SHOWN_BYTES_MAX, response_text};
 use crate::encode::wire::labels_text;
 use crate::otlp::response::partial_success;
 use crate::queue::Now;
 use crate::queue::batch::Payload;
 use crate::queue::causes::Cause;
-use crate::queue::receivers::{Stored, is_about_exemplar, known_error};
+use crate::queue::receivers::{StoredPart, is_about_exemplar, known_error};
 use crate::queue::retry::{SendResult, Written, is_about_age, is_out_of_order};
 
 /// What a receiver reports about a request that is not sent again. The fate of the samples that are
@@ -19,16 +19,16 @@ struct Outcome {
 }
 
 impl Outcome {
-    /// That of a partial success of OTLP, which does not say which points it means.
+    /// The outcome of an OTLP partial success, which does not say which points were rejected.
     fn of_partial(result: &SendResult, payload: &Payload) -> Option<Self> {
         let points = payload.otlp.as_ref()?;
         let (rejected, message) = partial_success(result.text())?;
         let known = known_error(400, message);
-        // A count of 0 should be a warning, but older versions of Mimir give no other.
+        // A count of 0 should mean a mere warning, but older versions of Mimir always report 0.
         if let Some(known) = known.filter(|_| rejected == 0 && !is_about_exemplar(message)) {
             return Some(Self {
                 written: 0,
-                refused: known.refused(message).0.min(payload.samples()),
+                refused: known.refused_samples(message).0.min(payload.samples()),
                 cause: known.cause,
             });
         }
@@ -43,17 +43,18 @@ impl Outcome {
 
     fn of(result: &SendResult, payload: &Payload) -> Self {
         let samples = payload.samples();
-        let (code, text) = (result.status().unwrap_or(0), result.text());
+        let code = result.status().unwrap_or(0);
+        let text = result.text();
         let known = known_error(code, text);
-        if known.is_some_and(|known| known.stored == Stored::AllSamples) {
+        if known.is_some_and(|known| known.stored == StoredPart::AllSamples) {
             return Self {
                 written: samples,
                 refused: 0,
                 cause: Cause::Refused,
             };
         }
-        let known = known.filter(|known| known.stored == Stored::TheRest);
-        // With an error, Cortex's headers count nothing, whatever it has stored.
+        let known = known.filter(|known| known.stored == StoredPart::TheRest);
+        // With an error, Cortex's headers report 0 written, whatever it has stored.
         let is_true = |written: &Written| known.is_none() || written.samples_up_to(1) > 0;
         let headers = result
             .written()
@@ -61,7 +62,7 @@ impl Outcome {
         let unwritten = headers.map_or(0, |written| samples - written.samples_up_to(samples));
         let (cause, (refused, is_exact)) = match known {
             // Mimir fills in the headers before it checks the samples, so they are an upper limit.
-            Some(known) => (known.cause, known.refused(text)),
+            Some(known) => (known.cause, known.refused_samples(text)),
             None if code / 100 == 2 => (Cause::NotWritten, (0, true)),
             // At least one sample was refused, even if the headers count all as written.
             None => (Cause::Refused, (1, headers.is_some())),
@@ -88,8 +89,8 @@ impl Sender {
         }
         flow.window.note_accepted(index);
         let piece = flow.window.end(index);
-        if flow.suspects.concern(&piece.targets) {
-            for series in piece.payload.list() {
+        if flow.suspects.has_any_of(&piece.targets) {
+            for series in piece.payload.list_series() {
                 flow.suspects.accept(&series);
             }
         }
@@ -98,11 +99,11 @@ impl Sender {
         }
         let highest_ms = &mut self.stats.timestamp_ms_highest_sent;
         *highest_ms = piece.history.timestamp_ms_newest.max(*highest_ms);
-        let doubtful = flow.sent.doubtful(&piece, result);
+        let doubtful = flow.sent_range.possible_duplicates(&piece, result);
         self.count(&piece.payload, doubtful, result, now);
     }
 
-    /// Counts the samples of a payload that is done. `doubtful` of them may have come twice.
+    /// Counts the samples of a finished payload. `doubtful` of them may have been delivered before.
     fn count(&mut self, payload: &Payload, doubtful: u32, result: &SendResult, now: Now) {
         let samples = payload.samples();
         let stats = &mut self.stats;
@@ -111,7 +112,7 @@ impl Sender {
         let partial = Outcome::of_partial(result, payload);
         let is_complaint = is_error || partial.is_some();
         if partial.is_some() {
-            reports.note_complaint(result, now);
+            reports.note_error(result, now);
         }
         let outcome = partial.unwrap_or_else(|| Outcome::of(result, payload));
         stats.samples_sent += u64::from(outcome.written);
@@ -125,8 +126,8 @@ impl Sender {
             return stats.drop_samples(Cause::OutOfOrder, lost.into());
         }
         let text = result.text();
-        // What is too old or out of order is seldom a single series, so the unknown part counts
-        // with it. For other errors, that part is probably stored.
+        // An error about age or order seldom concerns a single series, so samples of unknown fate
+        // count under it too. With other errors, those samples were probably stored.
         let (cause, named) = match outcome.cause {
             _ if is_out_of_order(text) && !text.contains("exemplar") => (Cause::OutOfOrder, rest),
             Cause::Refused if outcome.refused < rest => (Cause::Refused, 0),
@@ -139,7 +140,7 @@ impl Sender {
         }
     }
 
-    /// Counts `samples` of a payload as dropped, and names one of its series in the log.
+    /// Counts `samples` of a payload as dropped, and names one of its series in a notice.
     pub(super) fn report_refused(
         &mut self,
         payload: &Payload,
@@ -150,7 +151,7 @@ impl Sender {
     ) {
         self.report_dropped(cause, samples, now, || {
             let series = labels_text(&payload.first_labels(), SHOWN_BYTES_MAX);
-            (series, answer_text(result))
+            (series, response_text(result))
         });
     }
 

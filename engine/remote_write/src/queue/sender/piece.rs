@@ -8,11 +8,11 @@ use crate::queue::retry::{Backoff, SendResult};
 use crate::queue::verdict::Verdict;
 
 /// A target is held once one of its pieces has been blocked or refused for this long.
-pub(super) const HOLD_MS: u64 = 10_000;
+pub(super) const HOLD_AFTER_MS: u64 = 10_000;
 
-/// Where a piece is on its way.
+/// Whether a piece is due, waiting or in flight.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum State {
+pub(super) enum PieceState {
     /// It may be sent from this monotonic time on.
     Due(u64),
     /// It waits for an earlier piece of one of its targets.
@@ -20,50 +20,54 @@ pub(super) enum State {
     InFlight(RequestId),
 }
 
-/// How a target is doing. A piece has the least standing of its targets.
+/// Whether a target's samples are sent normally, from best to worst. A piece has the best status
+/// among its targets.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) enum Standing {
+pub(super) enum TargetStatus {
     Flowing,
-    /// It has been held, and is still behind the others.
+    /// The target was held, and is still behind the others.
     CatchingUp,
-    /// Its later records stay in the log until its pieces have ended.
+    /// The target's later records stay in the WAL until its pieces have ended.
     Held,
-    /// It is held although other requests pass, so its failures say nothing about the receiver.
+    /// The target is held although other requests succeed, so its failures say nothing about the
+    /// receiver.
     LeftBehind,
 }
 
 /// A request that is sent in the place of a piece.
 #[derive(Debug, Clone)]
-pub(super) enum StandIn {
+pub(super) enum Substitute {
     /// The piece in the endpoint's other form. If that fails too, the first failure counts.
     OtherForm(Form, SendResult),
     /// The canary with this timestamp, to learn whether a refusal is about the piece's samples.
     Canary(i64),
-    /// The canary with this timestamp, for samples that are far ahead of other queues.
-    Try(i64),
+    /// A canary with this timestamp, which probes the receiver in place of samples far ahead of
+    /// other queues.
+    Probe(i64),
 }
 
-/// How a piece, and those that it was part of, have been blocked or refused with one status.
+/// A run of blocked or refused attempts with one status, of a piece and the pieces that it was
+/// split from.
 #[derive(Debug, Clone, Copy)]
-pub(super) struct Trouble {
+pub(super) struct FailureStreak {
     pub(super) status: Option<u16>,
     pub(super) verdict: Verdict,
     pub(super) since_ms: u64,
     pub(super) failures: u32,
-    /// If this request or a later one is accepted, the trouble is not what every request gets.
+    /// If this request or a later one is accepted, that is evidence that not every request fails.
     pub(super) evidence_from: RequestId,
-    /// Whether one had been accepted before the latest attempt began.
+    /// Whether such a request had been accepted before the piece's latest attempt began.
     pub(super) has_evidence: bool,
-    /// Since when its scrape has been divided by series without a pause.
+    /// When the uninterrupted search for refused series within its scrape began.
     pub(super) search_since_ms: Option<u64>,
 }
 
-/// What the parts of a piece take over from it.
+/// A piece's retry state, which its parts inherit when it is split.
 #[derive(Debug, Clone, Copy)]
-pub(super) struct History {
-    /// The failed attempts that a pause has followed.
+pub(super) struct RetryState {
+    /// The number of failed attempts that were followed by a pause.
     pub(super) attempt: u32,
-    /// How often it has got a 413 at the plain size or below.
+    /// How often it has got a 413 at or below `SizeLimit::safe_samples`.
     pub(super) halvings: u32,
     pub(super) backoff: Backoff,
     /// When the current pause may end if the receiver recovers.
@@ -72,20 +76,20 @@ pub(super) struct History {
     pub(super) failing_since_ms: Option<u64>,
     /// Whether its latest attempt has met a busy receiver.
     pub(super) is_busy: bool,
-    pub(super) trouble: Option<Trouble>,
+    pub(super) streak: Option<FailureStreak>,
     /// Whether the receiver may have stored some of it in an attempt that has failed.
     pub(super) may_have_arrived: bool,
-    /// Whether it is sent in the plain form, because it has failed.
-    pub(super) is_plain: bool,
-    /// Whether its series are known to be suspected alike.
-    pub(super) is_sorted: bool,
-    /// Whether its next request counts towards the limit on searches.
-    pub(super) is_searched: bool,
+    /// Whether it is sent in the conservative form, because it has failed.
+    pub(super) uses_safe_form: bool,
+    /// Whether its series are known to have the same level of suspicion.
+    pub(super) has_uniform_suspicion: bool,
+    /// Whether its next request counts towards the rate limit on searches for refused series.
+    pub(super) is_search_request: bool,
     /// The newest timestamp of the batch that it comes from.
     pub(super) timestamp_ms_newest: i64,
 }
 
-impl History {
+impl RetryState {
     pub(super) fn new(backoff: Backoff, timestamp_ms_newest: i64) -> Self {
         Self {
             attempt: 0,
@@ -94,11 +98,11 @@ impl History {
             earliest_retry_ms: None,
             failing_since_ms: None,
             is_busy: false,
-            trouble: None,
+            streak: None,
             may_have_arrived: false,
-            is_plain: false,
-            is_sorted: false,
-            is_searched: false,
+            uses_safe_form: false,
+            has_uniform_suspicion: false,
+            is_search_request: false,
             timestamp_ms_newest,
         }
     }
@@ -120,87 +124,92 @@ pub(super) struct Attempt {
 pub(super) struct Piece {
     pub(super) payload: Payload,
     pub(super) targets: Vec<u64>,
-    /// The time at which its oldest record was logged.
-    pub(super) logged_ms: i64,
-    pub(super) state: State,
-    pub(super) standing: Standing,
-    pub(super) history: History,
-    pub(super) latest: Attempt,
-    pub(super) stand_in: Option<StandIn>,
+    /// The time at which its oldest record was written to the WAL.
+    pub(super) written_ms: i64,
+    pub(super) state: PieceState,
+    pub(super) target_status: TargetStatus,
+    pub(super) history: RetryState,
+    pub(super) last_attempt: Attempt,
+    pub(super) substitute: Option<Substitute>,
     pub(super) has_tried_other_form: bool,
-    /// Set if it is a single series that keeps its target left behind.
-    pub(super) shown: Option<Box<RefusedSeries>>,
+    /// The series for the status page, if the piece is a single series that keeps its target left
+    /// behind.
+    pub(super) failing_series: Option<Box<RefusedSeries>>,
 }
 
 impl Piece {
-    pub(super) fn new(payload: Payload, history: History, state: State) -> Self {
+    pub(super) fn new(payload: Payload, history: RetryState, state: PieceState) -> Self {
         Self {
             targets: payload.targets(),
-            logged_ms: payload.logged_ms(),
+            written_ms: payload.written_ms(),
             payload,
             state,
-            standing: Standing::Flowing,
+            target_status: TargetStatus::Flowing,
             history,
-            latest: Attempt::default(),
-            stand_in: None,
+            last_attempt: Attempt::default(),
+            substitute: None,
             has_tried_other_form: false,
-            shown: None,
+            failing_series: None,
         }
     }
 
     pub(super) fn is_in_flight(&self) -> bool {
-        matches!(self.state, State::InFlight(_))
+        matches!(self.state, PieceState::InFlight(_))
     }
 
     pub(super) fn is_held(&self) -> bool {
-        self.standing >= Standing::Held
+        self.target_status >= TargetStatus::Held
     }
 
-    pub(super) fn is_repeat(&self) -> bool {
+    pub(super) fn is_retry(&self) -> bool {
         self.history.attempt > 0
     }
 
-    /// Whether it fails although other requests pass.
-    pub(super) fn fails_alone(&self) -> bool {
-        let trouble = self.history.trouble;
-        self.standing == Standing::LeftBehind || trouble.is_some_and(|own| own.has_evidence)
+    /// Whether the piece fails although other requests succeed.
+    pub(super) fn is_isolated_failure(&self) -> bool {
+        let streak = self.history.streak;
+        self.target_status == TargetStatus::LeftBehind
+            || streak.is_some_and(|streak| streak.has_evidence)
     }
 
     /// Whether younger pieces have to wait, because the receiver is busy. One error may be chance,
-    /// so they do not wait for the response to the first repeat.
-    pub(super) fn keeps_its_turn(&self) -> bool {
+    /// so they do not wait for the response to the first retry.
+    pub(super) fn blocks_younger(&self) -> bool {
         let is_first_repeat = self.is_in_flight() && self.history.attempt <= 1;
         self.history.is_busy && !self.is_held() && !is_first_repeat
     }
 
-    /// Whether the later pieces of its targets have to wait, even those of the same scrape. Only
-    /// a refusal can end by what the receiver does with them.
-    pub(super) fn stops_its_targets(&self) -> bool {
-        let trouble = self.history.trouble;
-        trouble.is_some_and(|own| matches!(own.verdict, Verdict::Busy | Verdict::Blocked))
+    /// Whether the later pieces of its targets have to wait, even those of the same scrape. After a
+    /// refusal they need not, because the responses to them can resolve it.
+    pub(super) fn blocks_its_targets(&self) -> bool {
+        let streak = self.history.streak;
+        streak.is_some_and(|streak| matches!(streak.verdict, Verdict::Busy | Verdict::Blocked))
     }
 
-    /// From when on its trouble holds its targets, and the standing that it gives them.
-    pub(super) fn hold(&self) -> Option<(u64, Standing)> {
-        let trouble = self.history.trouble?;
-        let standing = match trouble.has_evidence {
-            true => Standing::LeftBehind,
-            false => Standing::Held,
+    /// The time from which its failures make its targets held, and the status that they then get.
+    pub(super) fn pending_hold(&self) -> Option<(u64, TargetStatus)> {
+        let streak = self.history.streak?;
+        let target_status = match streak.has_evidence {
+            true => TargetStatus::LeftBehind,
+            false => TargetStatus::Held,
         };
-        (self.standing < standing).then_some((trouble.since_ms + HOLD_MS, standing))
+        (self.target_status < target_status)
+            .then_some((streak.since_ms + HOLD_AFTER_MS, target_status))
     }
 
-    /// Notes that it has been blocked or refused, before the request `upcoming` began.
-    pub(super) fn note_trouble(
+    /// Notes that the piece was blocked or refused. `upcoming` is the id of the next request.
+    pub(super) fn note_failure(
         &mut self,
         result: &SendResult,
         upcoming: RequestId,
         now_ms: u64,
-    ) -> &mut Trouble {
+    ) -> &mut FailureStreak {
         let history = &mut self.history;
         history.is_busy = false;
-        history.trouble.take_if(|own| own.status != result.status());
-        let trouble = history.trouble.get_or_insert(Trouble {
+        history
+            .streak
+            .take_if(|streak| streak.status != result.status());
+        let streak = history.streak.get_or_insert(FailureStreak {
             status: result.status(),
             verdict: Verdict::Blocked,
             since_ms: now_ms,
@@ -209,9 +218,9 @@ impl Piece {
             has_evidence: false,
             search_since_ms: None,
         });
-        trouble.verdict = Verdict::of(result);
-        trouble.failures = trouble.failures.saturating_add(1);
-        trouble.has_evidence = self.latest.accepted_before >= Some(trouble.evidence_from);
-        trouble
+        streak.verdict = Verdict::of(result);
+        streak.failures = streak.failures.saturating_add(1);
+        streak.has_evidence = self.last_attempt.accepted_before >= Some(streak.evidence_from);
+        streak
     }
 }

@@ -17,7 +17,7 @@ pub(super) const SHOWN_BYTES_MAX: usize = 300;
 #[derive(Debug, Default)]
 pub(super) struct Reports {
     notices: Vec<Notice>,
-    last_answer: Option<LastAnswer>,
+    last_response: Option<LastAnswer>,
     last_error: Option<LastAnswer>,
     /// For each cause of dropping samples: the number not yet reported, and the earliest time for
     /// the next notice.
@@ -25,7 +25,8 @@ pub(super) struct Reports {
     /// During an outage of the receiver, the earliest time for the next notice about retries.
     retrying_quiet_until_ms: Option<u64>,
     unwritten_quiet_until_ms: u64,
-    /// A series to report that holds its target, and when the latest one was.
+    /// A failing series to report because its target is held, and the time of the latest such
+    /// report.
     held: Option<RefusedSeries>,
     held_ms: Option<u64>,
     /// Whether the fallback from remote write 2.0 to 1.0 has been reported.
@@ -38,18 +39,18 @@ impl Reports {
     }
 
     /// The latest response, and the latest one that was an error.
-    pub(super) fn answers(&self) -> (Option<&LastAnswer>, Option<&LastAnswer>) {
-        (self.last_answer.as_ref(), self.last_error.as_ref())
+    pub(super) fn responses(&self) -> (Option<&LastAnswer>, Option<&LastAnswer>) {
+        (self.last_response.as_ref(), self.last_error.as_ref())
     }
 
     /// Keeps the response for the status page.
-    pub(super) fn note_answer(&mut self, result: &SendResult, now: Now) {
+    pub(super) fn note_response(&mut self, result: &SendResult, now: Now) {
         let (status, text) = match result {
             SendResult::Status { code, reason, .. } => (*code, reason.as_str()),
             SendResult::TimedOut => (0, "the request timed out"),
             SendResult::Failed(error) | SendResult::Unreached(error) => (0, error.as_str()),
         };
-        if let Some(last) = &mut self.last_answer
+        if let Some(last) = &mut self.last_response
             && status / 100 == 2
             && last.status / 100 == 2
         {
@@ -60,24 +61,24 @@ impl Reports {
             return;
         }
         let is_same = |last: &&LastAnswer| last.status == status;
-        let since_ms = self.last_answer.as_ref().filter(is_same);
-        let answer = LastAnswer {
+        let since_ms = self.last_response.as_ref().filter(is_same);
+        let response = LastAnswer {
             status,
-            text: shown(text.trim().lines().next().unwrap_or_default()).into(),
+            text: truncate_for_display(text.trim().lines().next().unwrap_or_default()).into(),
             since_ms: since_ms.map_or(now.unix_ms, |last| last.since_ms),
             at_ms: now.unix_ms,
         };
         if status / 100 != 2 {
-            self.last_error = Some(answer.clone());
+            self.last_error = Some(response.clone());
         }
-        self.last_answer = Some(answer);
+        self.last_response = Some(response);
     }
 
     /// Keeps a response as the latest error, although the receiver works.
-    pub(super) fn note_complaint(&mut self, result: &SendResult, now: Now) {
+    pub(super) fn note_error(&mut self, result: &SendResult, now: Now) {
         self.last_error = Some(LastAnswer {
             status: result.status().unwrap_or(0),
-            text: shown(result.text()).into(),
+            text: truncate_for_display(result.text()).into(),
             since_ms: now.unix_ms,
             at_ms: now.unix_ms,
         });
@@ -94,20 +95,21 @@ impl Reports {
         let quiet_until_ms = self.retrying_quiet_until_ms.unwrap_or_default();
         if now.monotonic_ms >= quiet_until_ms {
             self.retrying_quiet_until_ms = Some(now.monotonic_ms + RETRYING_QUIET_MS);
-            let answer = answer_text(result);
-            self.notice(Notice::Retrying { answer });
+            let response = response_text(result);
+            self.notice(Notice::Retrying { answer: response });
         }
     }
 
     pub(super) fn note_config_fault(&mut self, result: &SendResult) {
         self.retrying_quiet_until_ms.get_or_insert(0);
         if let SendResult::Status { code, reason, .. } = result {
-            let (code, reason) = (*code, shown(reason));
+            let code = *code;
+            let reason = truncate_for_display(reason);
             self.notice(Notice::ConfigFault { code, reason });
         }
     }
 
-    /// Notes a series that has failed alone. One that is new is reported sooner.
+    /// Notes a series that has failed in a request of its own. A new one is reported sooner.
     pub(super) fn note_held(&mut self, series: &RefusedSeries, now: Now) {
         let quiet_ms = if series.times == 1 {
             RETRYING_QUIET_MS
@@ -129,13 +131,13 @@ impl Reports {
 
     pub(super) fn note_fallback(&mut self, result: &SendResult) {
         if !std::mem::replace(&mut self.has_fallen_back, true) {
-            let answer = answer_text(result);
-            self.notice(Notice::FellBack { answer });
+            let response = response_text(result);
+            self.notice(Notice::FellBack { answer: response });
         }
     }
 
     /// Makes the next fallback be reported again.
-    pub(super) fn forget_fallback(&mut self) {
+    pub(super) fn reset_fallback_notice(&mut self) {
         self.has_fallen_back = false;
     }
 
@@ -143,11 +145,11 @@ impl Reports {
     pub(super) fn note_unwritten(&mut self, samples: u32, of: u32, result: &SendResult, now: Now) {
         if now.monotonic_ms >= self.unwritten_quiet_until_ms {
             self.unwritten_quiet_until_ms = now.monotonic_ms + UNWRITTEN_QUIET_MS;
-            let answer = answer_text(result);
+            let response = response_text(result);
             self.notice(Notice::NotWritten {
                 samples,
                 of,
-                answer,
+                answer: response,
             });
         }
     }
@@ -165,12 +167,12 @@ impl Reports {
         if now.monotonic_ms >= *quiet_until_ms {
             *quiet_until_ms = now.monotonic_ms + DROPPED_QUIET_MS;
             let samples = std::mem::take(unreported);
-            let (series, answer) = describe();
+            let (series, response) = describe();
             self.notice(Notice::Dropped {
                 cause,
                 samples,
                 series,
-                answer,
+                answer: response,
             });
         }
     }
@@ -183,18 +185,20 @@ impl Reports {
 }
 
 /// Describes the outcome of a request for a log message.
-pub(super) fn answer_text(result: &SendResult) -> String {
+pub(super) fn response_text(result: &SendResult) -> String {
     match result {
         SendResult::Status { code, reason, .. } => {
-            format!("{code}: {}", shown(reason)).trim_end().to_owned()
+            format!("{code}: {}", truncate_for_display(reason))
+                .trim_end()
+                .to_owned()
         }
         SendResult::TimedOut => "the request timed out".to_owned(),
-        SendResult::Failed(error) | SendResult::Unreached(error) => shown(error),
+        SendResult::Failed(error) | SendResult::Unreached(error) => truncate_for_display(error),
     }
 }
 
 /// Truncates a text and puts it on one line, for a log message.
-fn shown(text: &str) -> String {
+fn truncate_for_display(text: &str) -> String {
     text.chars()
         .map(|c| if c.is_control() { ' ' } else { c })
         .take(SHOWN_BYTES_MAX)

@@ -2,7 +2,7 @@
 
 use super::Sender;
 use super::division::Division;
-use super::piece::{History, Piece, StandIn, State};
+use super::piece::{Piece, PieceState, RetryState, Substitute};
 use super::window::Readiness;
 use crate::compress::request::{Compression, Form};
 use crate::encode::metadata::Metadata;
@@ -38,11 +38,11 @@ impl<'a> Outbox<'a> {
 
 /// A batch that has just been closed.
 #[derive(Debug)]
-pub(crate) struct Closed {
+pub(crate) struct ClosedBatch {
     pub(crate) payload: Payload,
     /// The replicas of those targets that have any.
     pub(crate) replicas: AHashMap<u64, Replica>,
-    /// The log position after the last record.
+    /// The WAL position after the last record.
     pub(crate) end: Position,
     pub(crate) timestamp_ms_newest: i64,
 }
@@ -58,7 +58,7 @@ impl Sender {
                 self.stats.drop_samples(Cause::TooOld, samples.into());
             }
         }
-        self.flow.window.hold_troubled(now.monotonic_ms);
+        self.flow.window.hold_failing(now.monotonic_ms);
         self.send_due(false, now, out);
         self.send_metadata(metadata, now, out);
     }
@@ -69,13 +69,13 @@ impl Sender {
         let pieces = self.flow.window.pieces().iter();
         let of_piece = |piece: &Piece| {
             let due_ms = match piece.state {
-                State::Due(due_ms) if piece.history.is_searched => {
-                    Some(due_ms.max(self.searches.free_ms()))
+                PieceState::Due(due_ms) if piece.history.is_search_request => {
+                    Some(due_ms.max(self.search_limiter.next_allowed_ms()))
                 }
-                State::Due(due_ms) => Some(due_ms),
+                PieceState::Due(due_ms) => Some(due_ms),
                 _ => None,
             };
-            [due_ms, piece.hold().map(|(from_ms, _)| from_ms)]
+            [due_ms, piece.pending_hold().map(|(from_ms, _)| from_ms)]
         };
         let pieces_ms = pieces.flat_map(of_piece).flatten();
         let future_ms = pieces_ms.filter(|at_ms| *at_ms > now.monotonic_ms);
@@ -85,13 +85,15 @@ impl Sender {
             .min()
     }
 
-    /// Takes a new batch and sends it. `can_take` must have held.
-    pub(crate) fn take(&mut self, closed: Closed, now: Now, out: &mut Outbox<'_>) {
+    /// Takes a new batch and sends it. `can_take` must be true.
+    pub(crate) fn take_batch(&mut self, closed: ClosedBatch, now: Now, out: &mut Outbox<'_>) {
         self.stats.bytes_raw += closed.payload.raw_len as u64;
-        self.flow.sent.extend_to(closed.end);
-        let history = History::new(self.backoff(), closed.timestamp_ms_newest);
-        for payload in replicas::separate(closed.payload, &closed.replicas, &mut self.compressor) {
-            let piece = Piece::new(payload, history, State::Due(now.monotonic_ms));
+        self.flow.sent_range.extend_to(closed.end);
+        let history = RetryState::new(self.backoff(), closed.timestamp_ms_newest);
+        for payload in
+            replicas::split_by_replica(closed.payload, &closed.replicas, &mut self.compressor)
+        {
+            let piece = Piece::new(payload, history, PieceState::Due(now.monotonic_ms));
             self.flow.window.push(piece);
         }
         self.send_due(false, now, out);
@@ -102,14 +104,14 @@ impl Sender {
             && let Some(index) = self.next_piece(are_slots_left, now)
         {
             if self.prepare(index, now) {
-                self.start(index, now, out);
+                self.start_request(index, now, out);
             }
         }
     }
 
-    /// The piece whose turn it is, which is usually the oldest that is due. Held pieces may never
-    /// pass, so their repeats take turns with each other, and get at most every second request
-    /// unless slots are left.
+    /// The next piece to send, which is usually the oldest that is due. Held pieces may never
+    /// succeed, so their retries take turns with each other, and get at most every second request
+    /// unless request slots are left.
     fn next_piece(&self, are_slots_left: bool, now: Now) -> Option<usize> {
         let now_ms = now.monotonic_ms;
         let mut oldest = None;
@@ -118,22 +120,23 @@ impl Sender {
             if piece.has_canary_due(now_ms) {
                 return Some(index);
             }
-            if let State::Due(due_ms) = piece.state
+            if let PieceState::Due(due_ms) = piece.state
                 && due_ms <= now_ms
-                && self.flow.pacing.allows(piece.is_repeat(), now_ms)
-                && (!piece.history.is_searched || self.searches.free_ms() <= now_ms)
+                && self.flow.pacing.allows(piece.is_retry(), now_ms)
+                && (!piece.history.is_search_request
+                    || self.search_limiter.next_allowed_ms() <= now_ms)
             {
-                match piece.is_held() && piece.is_repeat() {
-                    true => held.push((piece.standing, due_ms, index)),
+                match piece.is_held() && piece.is_retry() {
+                    true => held.push((piece.target_status, due_ms, index)),
                     false => oldest = oldest.or(Some(index)),
                 }
             }
-            if piece.keeps_its_turn() {
+            if piece.blocks_younger() {
                 break;
             }
         }
         let held = held.into_iter().min().map(|(.., index)| index);
-        match self.flow.has_repeated_held {
+        match self.flow.has_retried_held {
             true => oldest.or(held.filter(|_| are_slots_left)),
             false => held.or(oldest),
         }
@@ -143,10 +146,10 @@ impl Sender {
     fn prepare(&mut self, index: usize, now: Now) -> bool {
         let piece = self.flow.window.get_mut(index);
         if !piece.has_canary_due(now.monotonic_ms) {
-            let is_canary = |stand_in: &mut StandIn| matches!(stand_in, StandIn::Canary(_));
-            piece.stand_in.take_if(is_canary);
+            let is_canary = |stand_in: &mut Substitute| matches!(stand_in, Substitute::Canary(_));
+            piece.substitute.take_if(is_canary);
         }
-        if piece.stand_in.is_some() {
+        if piece.substitute.is_some() {
             return true;
         }
         match self.flow.window.readiness(index) {
@@ -155,8 +158,8 @@ impl Sender {
                     || self.separate_suspects(index)
                     || self.cut_to_size(index));
             }
-            Readiness::Waits => self.flow.window.get_mut(index).state = State::Waiting,
-            Readiness::Mixed(first) => {
+            Readiness::Waits => self.flow.window.get_mut(index).state = PieceState::Waiting,
+            Readiness::NeedsSplit(first) => {
                 let payload = &self.flow.window.get(index).payload;
                 let parts = payload.split_slices(&mut self.compressor, |slice| {
                     first.contains(&slice.position)
@@ -167,51 +170,55 @@ impl Sender {
         false
     }
 
-    /// Splits a piece whose series are not suspected alike. Returns whether it did.
+    /// Splits a piece whose series differ in their level of suspicion. Returns whether it did.
     fn separate_suspects(&mut self, index: usize) -> bool {
         let piece = self.flow.window.get_mut(index);
         let suspects = &self.flow.suspects;
-        if std::mem::replace(&mut piece.history.is_sorted, true)
-            || !suspects.concern(&piece.targets)
+        if std::mem::replace(&mut piece.history.has_uniform_suspicion, true)
+            || !suspects.has_any_of(&piece.targets)
         {
             return false;
         }
-        let all = piece.payload.list();
+        let all = piece.payload.list_series();
         let division = Division::by_suspicion(&all, suspects);
         // A refusal of suspects is expected, and no reason to try another form.
-        piece.history.is_plain |= division.is_none() && suspects.has(&all[0]);
+        piece.history.uses_safe_form |= division.is_none() && suspects.has(&all[0]);
         let Some(division) = division else {
             return false;
         };
         self.divide(index, &division);
         let rest = self.flow.window.get_mut(index + 1);
-        rest.history.is_sorted = false;
+        rest.history.has_uniform_suspicion = false;
         rest.has_tried_other_form = true;
         true
     }
 
     pub(super) fn divide(&mut self, index: usize, division: &Division) {
         let payload = &self.flow.window.get(index).payload;
-        let is_first = |series: u32, _: &[u8]| division.are_first[series as usize];
+        let is_first = |series: u32, _: &[u8]| division.in_first_part[series as usize];
         let parts = payload.split(&mut self.compressor, is_first);
         self.flow.window.split(index, parts);
     }
 
-    /// Gives a piece the form that holds now, and cuts it if it is then too large. A failure or a
-    /// reload may have changed both since it was encoded. Returns whether it was cut.
+    /// Converts a piece to the current form, and cuts it if it is then too large. A failure or a
+    /// reload may have changed form and size limit since it was encoded. Returns whether it was
+    /// cut.
     pub(super) fn cut_to_size(&mut self, index: usize) -> bool {
         let Piece {
             payload, history, ..
         } = self.flow.window.get_mut(index);
-        if history.is_plain || payload.form != self.negotiation.form() {
-            payload.transform(self.negotiation.plain(), &mut self.compressor);
+        if history.uses_safe_form || payload.form != self.negotiation.form() {
+            payload.transform(self.negotiation.safe_form(), &mut self.compressor);
         }
-        let mut fitting = self.flow.size.fitting(payload.series, payload.raw_len);
+        let mut fitting = self
+            .flow
+            .size
+            .samples_fitting(payload.series, payload.raw_len);
         if fitting >= payload.series {
             return false;
         }
-        // Points whose series are far apart can make a batch of a whole record. Its rest must not
-        // be compressed again for each request.
+        // An OTLP batch can hold a whole record, if the series of its points are far apart. Cut it
+        // near the middle, so that the large remainder is not compressed again for each request.
         if payload.otlp.is_some() {
             fitting *= (payload.series / fitting).div_ceil(2);
         }
@@ -220,47 +227,47 @@ impl Sender {
         true
     }
 
-    /// Uses a free slot of `out` to put a piece, or its stand-in, in flight.
-    fn start(&mut self, index: usize, now: Now, out: &mut Outbox<'_>) {
+    /// Uses a free slot of `out` to put a piece, or its substitute, in flight.
+    fn start_request(&mut self, index: usize, now: Now, out: &mut Outbox<'_>) {
         let flow = &mut *self.flow;
         let piece = flow.window.get_mut(index);
-        if let Some(at_ms) = flow.tries.canary_ms
-            && !std::mem::take(&mut flow.tries.needs_record)
+        if let Some(at_ms) = flow.probes.canary_ms
+            && !std::mem::take(&mut flow.probes.needs_record)
         {
-            piece.stand_in = Some(StandIn::Try(at_ms));
+            piece.substitute = Some(Substitute::Probe(at_ms));
         }
-        let (body, form, samples) = match piece.stand_in {
+        let (body, form, samples) = match piece.substitute {
             None => {
-                piece.latest.accepted_before = flow.accepted;
+                piece.last_attempt.accepted_before = flow.last_accepted;
                 let payload = &piece.payload;
                 (payload.body.clone(), payload.form, payload.samples())
             }
-            Some(StandIn::OtherForm(form, _)) => {
+            Some(Substitute::OtherForm(form, _)) => {
                 // The payload itself keeps what only 2.0 can carry.
                 let mut copy = piece.payload.clone();
                 copy.transform(form, &mut self.compressor);
                 (copy.body, form, copy.series)
             }
-            Some(StandIn::Canary(at_ms) | StandIn::Try(at_ms)) => {
-                let form = self.negotiation.plain();
-                (self.canary(index, form, at_ms, now), form, 1)
+            Some(Substitute::Canary(at_ms) | Substitute::Probe(at_ms)) => {
+                let form = self.negotiation.safe_form();
+                (self.canary_body(index, form, at_ms, now), form, 1)
             }
         };
         let flow = &mut *self.flow;
         let piece = flow.window.get_mut(index);
         let id = self.ids.take();
-        piece.state = State::InFlight(id);
-        piece.latest.form = form;
-        flow.has_repeated_held = piece.is_held() && piece.is_repeat();
+        piece.state = PieceState::InFlight(id);
+        piece.last_attempt.form = form;
+        flow.has_retried_held = piece.is_held() && piece.is_retry();
         let backoff_max_ms = self.endpoint.queue.backoff_max_ms;
         let pacing = &mut flow.pacing;
-        pacing.note_start(piece.is_repeat(), backoff_max_ms, now.monotonic_ms);
-        if std::mem::take(&mut piece.history.is_searched) {
-            self.searches
+        pacing.note_start(piece.is_retry(), backoff_max_ms, now.monotonic_ms);
+        if std::mem::take(&mut piece.history.is_search_request) {
+            self.search_limiter
                 .spend_request(self.searches_per_s, now.monotonic_ms);
         }
         self.stats.bytes_sent += body.len() as u64;
-        if piece.is_repeat() {
+        if piece.is_retry() {
             self.stats.samples_retried += u64::from(samples);
         }
         out.push(Request {

@@ -1,4 +1,4 @@
-//! Tracks how far a queue has sent its log, and what an earlier process may have sent.
+//! Tracks how far a queue has sent its WAL, and what an earlier process may have sent.
 
 use super::piece::Piece;
 use crate::queue::batch::RecordSlice;
@@ -6,13 +6,13 @@ use crate::queue::retry::{SendResult, is_about_age, is_out_of_order};
 use ringscrape_wal::scrape::Position;
 
 /// The saved cursor may be a second old, or ten after a power cut, so more may have been sent than
-/// it records. The rest of the cursor's log segment, and this many bytes after it, are therefore
+/// it records. The rest of the cursor's WAL segment, and this many bytes after it, are therefore
 /// treated as possibly sent.
 const SENT_AFTER_SAVE_BYTES: u32 = 32 << 20;
 
-/// How far the log has been put into requests.
+/// How far the WAL has been put into requests.
 #[derive(Debug)]
-pub(super) struct Sent {
+pub(super) struct SentRange {
     highest: Position,
     /// `highest` as an earlier process saved it.
     highest_at_start: Position,
@@ -21,7 +21,7 @@ pub(super) struct Sent {
     run_start: Position,
 }
 
-impl Sent {
+impl SentRange {
     /// Continues from a saved cursor. No earlier process can have sent what follows `run_start`.
     pub(super) fn new(highest: Position, run_start: Position) -> Self {
         let sent_end = Position::new(highest.segment + 1, SENT_AFTER_SAVE_BYTES);
@@ -39,7 +39,8 @@ impl Sent {
     }
 
     pub(super) fn extend_to(&mut self, end: Position) {
-        // Each start begins a segment, so a crash loop leaves many short ones.
+        // Each restart begins a segment, so a crash loop leaves many short ones. Carry the
+        // remaining bytes of the possibly sent range over to the next segment.
         if self.highest < self.resend_end && self.resend_end.segment < end.segment {
             let is_begun = self.highest.segment == self.resend_end.segment;
             let bytes_left =
@@ -49,10 +50,10 @@ impl Sent {
         self.highest = self.highest.max(end);
     }
 
-    /// How many samples of a piece may have been refused only because they have come twice. If the
-    /// receiver complains of age, they must be known to have been sent: a backlog that waited
-    /// through a restart is too old without ever having arrived.
-    pub(super) fn doubtful(&self, piece: &Piece, result: &SendResult) -> u32 {
+    /// How many samples of a piece may have been refused only because they were delivered before.
+    /// If the receiver complains of age, they must be known to have been sent: a backlog that
+    /// waited through a restart is too old without ever having arrived.
+    pub(super) fn possible_duplicates(&self, piece: &Piece, result: &SendResult) -> u32 {
         if !is_out_of_order(result.text()) {
             return 0;
         }
@@ -62,8 +63,8 @@ impl Sent {
             true => slice.position < self.highest_at_start,
             false => slice.position < self.resend_end || slice.may_repeat,
         };
-        let doubtful = piece.payload.slices.iter().filter(is_doubtful);
-        doubtful.map(|slice| slice.samples).sum()
+        let possible_duplicates = piece.payload.slices.iter().filter(is_doubtful);
+        possible_duplicates.map(|slice| slice.samples).sum()
     }
 }
 
@@ -72,7 +73,7 @@ mod tests {
     use super::*;
 
     fn resend_end_after(ends: &[(u64, u32)]) -> Position {
-        let mut sent = Sent::new(Position::new(5, 100), Position::new(9, 0));
+        let mut sent = SentRange::new(Position::new(5, 100), Position::new(9, 0));
         for &(segment, offset) in ends {
             sent.extend_to(Position::new(segment, offset));
         }

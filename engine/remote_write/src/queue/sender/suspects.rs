@@ -1,7 +1,8 @@
-//! Remembers the series that are expected to be refused, so that they travel apart from the rest.
+//! Remembers the series that are expected to be refused, so that they are sent separately from the
+//! rest.
 //!
-//! A series is a *suspect* from a drop until it is accepted. Suspects are always sent, so a wrong
-//! suspicion ends by itself.
+//! A series is a *suspect* from when one of its samples is dropped as refused until one is
+//! accepted. Suspects are always sent, so a wrong suspicion ends by itself.
 
 use super::reports::SHOWN_BYTES_MAX;
 use crate::encode::wire::labels_text;
@@ -33,16 +34,16 @@ pub struct RefusedSeries {
 
 impl RefusedSeries {
     /// Describes the payload's first series, which has been refused `before` if that is given.
-    pub(super) fn of(payload: &Payload, answer: String, before: Option<&Self>) -> Self {
+    pub(super) fn of(payload: &Payload, response: String, before: Option<&Self>) -> Self {
         Self {
             labels: labels_text(&payload.first_labels(), SHOWN_BYTES_MAX).into(),
-            answer: answer.into(),
+            answer: response.into(),
             times: before.map_or(1, |before| before.times.saturating_add(1)),
         }
     }
 }
 
-/// What is expected of a sample. Only samples that are suspected alike share a request.
+/// How likely a sample is to be refused. Only samples with the same level share a request.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Suspicion {
     /// Release 0.2.0 has sent it, while it deferred other series of its target.
@@ -54,16 +55,16 @@ pub(super) enum Suspicion {
 
 #[derive(Debug, Default)]
 struct Suspect {
-    /// Set once it has been refused alone.
-    shown: Option<Box<RefusedSeries>>,
+    /// Its description for the status page, set once it has been refused in a request of its own.
+    description: Option<Box<RefusedSeries>>,
     refused_ms: u64,
 }
 
-/// From where on the series of a target were unsent when release 0.2.0 stopped.
+/// The positions from which a target's series were unsent when release 0.2.0 stopped.
 #[derive(Debug, Default)]
-pub(crate) struct Unsent {
+pub(crate) struct DeferredSeries {
     /// By label hash.
-    pub(crate) named: AHashMap<u64, Position>,
+    pub(crate) by_series: AHashMap<u64, Position>,
     pub(crate) others: Position,
 }
 
@@ -73,16 +74,16 @@ pub(super) struct Suspects {
     targets: AHashMap<u64, AHashMap<u64, Suspect>>,
     series: usize,
     refused_alone: usize,
-    /// By target key.
-    pub(super) inherited: AHashMap<u64, Unsent>,
+    /// The series that release 0.2.0 had deferred, by target key.
+    pub(super) inherited: AHashMap<u64, DeferredSeries>,
     sweep_ms: u64,
-    /// When the latest search among them began.
+    /// When the latest search among the suspects began.
     search_ms: Option<u64>,
 }
 
 impl Suspects {
-    /// Whether any of these targets has series that are not clear.
-    pub(super) fn concern(&self, targets: &[u64]) -> bool {
+    /// Whether any of these targets has suspects, or series that release 0.2.0 had deferred.
+    pub(super) fn has_any_of(&self, targets: &[u64]) -> bool {
         let has = |key| self.targets.contains_key(key) || self.inherited.contains_key(key);
         (self.series > 0 || !self.inherited.is_empty()) && targets.iter().any(has)
     }
@@ -90,14 +91,16 @@ impl Suspects {
     pub(super) fn suspicion(&self, series: &Series) -> Suspicion {
         let record = &series.record;
         if let Some(unsent) = self.inherited.get(&record.target)
-            && record.position < *unsent.named.get(&series.hash).unwrap_or(&unsent.others)
+            && record.position < *unsent.by_series.get(&series.hash).unwrap_or(&unsent.others)
         {
             return Suspicion::SentBefore;
         }
-        let own = self.targets.get(&record.target);
-        match own.and_then(|own| own.get(&series.hash)) {
+        let of_target = self.targets.get(&record.target);
+        match of_target.and_then(|of_target| of_target.get(&series.hash)) {
             None => Suspicion::Clear,
-            Some(Suspect { shown: None, .. }) => Suspicion::Suspected,
+            Some(Suspect {
+                description: None, ..
+            }) => Suspicion::Suspected,
             Some(_) => Suspicion::RefusedAlone,
         }
     }
@@ -116,8 +119,8 @@ impl Suspects {
 
     /// Notes that the series was in a piece that has been dropped.
     pub(super) fn add(&mut self, series: &Series, now_ms: u64) {
-        let own = self.targets.get(&series.record.target);
-        let is_new = !own.is_some_and(|own| own.contains_key(&series.hash));
+        let of_target = self.targets.get(&series.record.target);
+        let is_new = !of_target.is_some_and(|of_target| of_target.contains_key(&series.hash));
         if !is_new || self.series < SERIES_MAX {
             self.series += usize::from(is_new);
             let own = self.targets.entry(series.record.target).or_default();
@@ -125,12 +128,13 @@ impl Suspects {
         }
     }
 
-    /// Notes that a suspect, which is all that `payload` has, was refused for what it is.
-    pub(super) fn confirm(&mut self, series: &Series, payload: &Payload, answer: String) {
-        let own = self.targets.get_mut(&series.record.target);
-        if let Some(suspect) = own.and_then(|own| own.get_mut(&series.hash)) {
-            let shown = RefusedSeries::of(payload, answer, suspect.shown.as_deref());
-            self.refused_alone += usize::from(suspect.shown.replace(shown.into()).is_none());
+    /// Notes that a suspect was refused in a `payload` of its own, which confirms that it is at
+    /// fault.
+    pub(super) fn confirm(&mut self, series: &Series, payload: &Payload, response: String) {
+        let of_target = self.targets.get_mut(&series.record.target);
+        if let Some(suspect) = of_target.and_then(|of_target| of_target.get_mut(&series.hash)) {
+            let shown = RefusedSeries::of(payload, response, suspect.description.as_deref());
+            self.refused_alone += usize::from(suspect.description.replace(shown.into()).is_none());
         }
     }
 
@@ -142,7 +146,7 @@ impl Suspects {
         };
         if let Some(suspect) = own.remove(&series.hash) {
             self.series -= 1;
-            self.refused_alone -= usize::from(suspect.shown.is_some());
+            self.refused_alone -= usize::from(suspect.description.is_some());
         }
         if own.is_empty() {
             self.targets.remove(&target);
@@ -163,12 +167,12 @@ impl Suspects {
             return;
         }
         self.sweep_ms = now_ms + SWEEP_MS;
-        self.targets.retain(|_, own| {
-            own.retain(|_, suspect| now_ms < suspect.refused_ms + UNSEEN_MS_MAX);
-            !own.is_empty()
+        self.targets.retain(|_, target| {
+            target.retain(|_, suspect| now_ms < suspect.refused_ms + UNSEEN_MS_MAX);
+            !target.is_empty()
         });
-        self.series = self.targets.values().map(|own| own.len()).sum();
-        self.refused_alone = self.shown(None).count();
+        self.series = self.targets.values().map(|target| target.len()).sum();
+        self.refused_alone = self.refused_series(None).count();
     }
 
     pub(super) fn refused_alone(&self) -> usize {
@@ -176,9 +180,16 @@ impl Suspects {
     }
 
     /// The series that have been refused alone, of one target or of all.
-    pub(super) fn shown(&self, target: Option<u64>) -> impl Iterator<Item = &RefusedSeries> {
+    pub(super) fn refused_series(
+        &self,
+        target: Option<u64>,
+    ) -> impl Iterator<Item = &RefusedSeries> {
         let all = self.targets.iter();
         let wanted = all.filter(move |(key, _)| target.is_none_or(|target| target == **key));
-        wanted.flat_map(|(_, own)| own.values().filter_map(|suspect| suspect.shown.as_deref()))
+        wanted.flat_map(|(_, of_target)| {
+            of_target
+                .values()
+                .filter_map(|suspect| suspect.description.as_deref())
+        })
     }
 }

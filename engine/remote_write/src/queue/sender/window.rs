@@ -1,28 +1,28 @@
 //! Keeps the pieces in order, and knows which may be sent and which targets are held.
 //!
 //! The samples of each series are in the order of their pieces. So a piece may be sent if no
-//! earlier one has an earlier round of its targets.
+//! earlier piece has an earlier round (see `rounds`) of its targets.
 //!
 //! A batch becomes a piece only when it could be sent at once. Held targets are the exception:
 //! their records that were read already wait here, so that they hold up no others.
 
 use super::ids::RequestId;
-use super::piece::{Piece, Standing, State};
-use crate::queue::batch::{Payload, Span};
+use super::piece::{Piece, PieceState, TargetStatus};
+use crate::queue::batch::{Payload, RoundSpan};
 use ahash::{AHashMap, AHashSet};
 use ringscrape_wal::scrape::Position;
 
 /// No batch is taken while the held pieces have this many compressed bytes.
 const HELD_BYTES_MAX: usize = 32 << 20;
 
-/// A target that is in some pieces.
+/// What the window tracks for a target that has records in some pieces.
 #[derive(Debug)]
-struct Target {
+struct TargetState {
     pieces: u32,
     /// The rounds of its first and last record in them.
-    span: Span,
+    span: RoundSpan,
     /// The latest round of which a part has been accepted.
-    accepted: Option<Position>,
+    accepted_round: Option<Position>,
 }
 
 /// What has to happen before a piece is sent.
@@ -31,22 +31,22 @@ pub(super) enum Readiness {
     Ready,
     Waits,
     /// It has to be split, with the records at these positions in the first part.
-    Mixed(AHashSet<Position>),
+    NeedsSplit(AHashSet<Position>),
 }
 
-/// The pieces of one flow. Indexes hold until a piece is split or ends.
+/// The pieces of one receiver or tenant. Indexes are valid until a piece is split or ends.
 #[derive(Debug, Default)]
 pub(super) struct Window {
     pieces: Vec<Piece>,
-    targets: AHashMap<u64, Target>,
-    /// The *late* targets, which are all that are not flowing. Usually there are none.
-    late: AHashMap<u64, Standing>,
+    targets: AHashMap<u64, TargetState>,
+    /// The *late* targets, which are held or catching up. Usually there are none.
+    late_targets: AHashMap<u64, TargetStatus>,
     /// The held targets whose pieces have ended, until their lanes are freed.
-    freed: Vec<u64>,
+    released_targets: Vec<u64>,
     /// The number of held pieces, and their compressed size.
     held_pieces: usize,
     held_bytes: usize,
-    /// Whether the open batch was found to conflict. That holds until a piece ends or is held.
+    /// Caches that the open batch has to wait for a piece, until a piece ends or is held.
     has_conflict: bool,
 }
 
@@ -69,7 +69,7 @@ impl Window {
 
     /// The piece that waits for the response to request `id`.
     pub(super) fn find(&self, id: RequestId) -> Option<usize> {
-        let is_its = |piece: &Piece| piece.state == State::InFlight(id);
+        let is_its = |piece: &Piece| piece.state == PieceState::InFlight(id);
         self.pieces.iter().position(is_its)
     }
 
@@ -85,40 +85,43 @@ impl Window {
         self.targets.contains_key(&target)
     }
 
-    fn standing(&self, target: u64) -> Standing {
-        self.late.get(&target).copied().unwrap_or(Standing::Flowing)
+    fn target_status(&self, target: u64) -> TargetStatus {
+        self.late_targets
+            .get(&target)
+            .copied()
+            .unwrap_or(TargetStatus::Flowing)
     }
 
     fn is_held(&self, target: u64) -> bool {
-        self.standing(target) >= Standing::Held
+        self.target_status(target) >= TargetStatus::Held
     }
 
-    /// Whether the target's next record has to stay in the log.
+    /// Whether the target's next record has to stay in the WAL.
     pub(super) fn holds_back(&self, target: u64) -> bool {
         self.is_held(target) && self.has(target)
     }
 
     pub(super) fn is_late(&self, target: u64) -> bool {
-        self.late.contains_key(&target)
+        self.late_targets.contains_key(&target)
     }
 
     pub(super) fn is_left_behind(&self, target: u64) -> bool {
-        self.late.get(&target) == Some(&Standing::LeftBehind)
+        self.late_targets.get(&target) == Some(&TargetStatus::LeftBehind)
     }
 
-    pub(super) fn late(&self) -> impl ExactSizeIterator<Item = u64> {
-        self.late.keys().copied()
+    pub(super) fn late_targets(&self) -> impl ExactSizeIterator<Item = u64> {
+        self.late_targets.keys().copied()
     }
 
     /// Whether the open batch must wait because one of its `targets` is in a piece.
-    pub(super) fn conflicts(&mut self, targets: &AHashMap<u64, Span>) -> bool {
+    pub(super) fn conflicts(&mut self, targets: &AHashMap<u64, RoundSpan>) -> bool {
         self.has_conflict =
             self.has_conflict || targets.iter().any(|(key, span)| self.blocks(*key, *span));
         self.has_conflict
     }
 
     /// Whether a batch with these records of a target must wait.
-    pub(super) fn blocks(&self, target: u64, span: Span) -> bool {
+    pub(super) fn blocks(&self, target: u64, span: RoundSpan) -> bool {
         let known = self.targets.get(&target);
         known.is_some_and(|known| !known.span.may_overlap(span)) && !self.is_held(target)
     }
@@ -126,13 +129,13 @@ impl Window {
     /// Whether the receiver has accepted another part of each of the piece's scrapes.
     pub(super) fn has_accepted_part(&self, index: usize) -> bool {
         let mut slices = self.pieces[index].payload.slices.iter();
-        slices.all(|slice| self.targets[&slice.target].accepted >= Some(slice.round))
+        slices.all(|slice| self.targets[&slice.target].accepted_round >= Some(slice.round))
     }
 
     /// Whether a piece may be sent as it is. Held targets share no request with others.
     pub(super) fn readiness(&self, index: usize) -> Readiness {
         let earlier = self.earlier_rounds(index);
-        if earlier.is_empty() && self.late.is_empty() {
+        if earlier.is_empty() && self.late_targets.is_empty() {
             return Readiness::Ready;
         }
         let slices = &self.pieces[index].payload.slices;
@@ -150,12 +153,12 @@ impl Window {
             Some(records) if slices.iter().all(|slice| records.contains(&slice.position)) => {
                 Readiness::Ready
             }
-            Some(records) => Readiness::Mixed(records),
+            Some(records) => Readiness::NeedsSplit(records),
         }
     }
 
-    /// The first round that earlier pieces have of each of this one's targets, or `None` if they
-    /// stop all rounds.
+    /// For each target of this piece, its first round in earlier pieces, or `None` if an earlier
+    /// piece blocks all of the target's rounds.
     fn earlier_rounds(&self, index: usize) -> AHashMap<u64, Option<Position>> {
         let own = self.pieces[index].targets.iter();
         let shared = AHashSet::from_iter(own.filter(|key| self.targets[*key].pieces > 1));
@@ -163,7 +166,7 @@ impl Window {
         for piece in self.pieces[..index].iter().filter(|_| !shared.is_empty()) {
             for slice in &piece.payload.slices {
                 if shared.contains(&slice.target) {
-                    let round = Some(slice.round).filter(|_| !piece.stops_its_targets());
+                    let round = Some(slice.round).filter(|_| !piece.blocks_its_targets());
                     let first = rounds.entry(slice.target).or_insert(round);
                     *first = round.min(*first);
                 }
@@ -178,29 +181,37 @@ impl Window {
 
     fn insert(&mut self, index: usize, mut piece: Piece) {
         for slice in &piece.payload.slices {
-            let target = self.targets.entry(slice.target).or_insert(Target {
+            let target = self.targets.entry(slice.target).or_insert(TargetState {
                 pieces: 0,
-                span: Span::of(slice.round),
-                accepted: None,
+                span: RoundSpan::of(slice.round),
+                accepted_round: None,
             });
             target.span.last = slice.round.max(target.span.last);
         }
         for key in &piece.targets {
-            self.targets.entry(*key).and_modify(|own| own.pieces += 1);
+            self.targets
+                .entry(*key)
+                .and_modify(|target| target.pieces += 1);
         }
-        piece.standing = self.least_standing(&piece);
+        piece.target_status = self.best_status(&piece);
         self.pieces.insert(index, piece);
         self.count_held();
     }
 
-    fn least_standing(&self, piece: &Piece) -> Standing {
-        let late = piece.targets.iter().take_while(|_| !self.late.is_empty());
-        let least = late.map(|key| self.standing(*key)).min();
-        least.unwrap_or(Standing::Flowing)
+    fn best_status(&self, piece: &Piece) -> TargetStatus {
+        let late = piece
+            .targets
+            .iter()
+            .take_while(|_| !self.late_targets.is_empty());
+        let least = late.map(|key| self.target_status(*key)).min();
+        least.unwrap_or(TargetStatus::Flowing)
     }
 
     fn count_held(&mut self) {
-        let pieces = self.pieces.iter().take_while(|_| !self.late.is_empty());
+        let pieces = self
+            .pieces
+            .iter()
+            .take_while(|_| !self.late_targets.is_empty());
         let held = pieces.filter(|piece| piece.is_held());
         self.held_pieces = held.clone().count();
         self.held_bytes = held.map(|piece| piece.payload.body.len()).sum();
@@ -212,11 +223,11 @@ impl Window {
         let whole = &self.pieces[index];
         assert!(!whole.is_in_flight(), "BUG: a piece in flight is split");
         let mut history = whole.history;
-        let mut latest = whole.latest;
+        let mut latest = whole.last_attempt;
         let state = whole.state;
         for (payload, place) in parts.into_iter().flatten().zip(index + 1..) {
             let mut part = Piece::new(payload, history, state);
-            part.latest = std::mem::take(&mut latest);
+            part.last_attempt = std::mem::take(&mut latest);
             self.insert(place, part);
             history.backoff.reset();
             history.halvings = 0;
@@ -228,24 +239,30 @@ impl Window {
     pub(super) fn note_accepted(&mut self, index: usize) {
         for slice in &self.pieces[index].payload.slices {
             let target = self.targets.entry(slice.target);
-            target.and_modify(|own| own.accepted = own.accepted.max(Some(slice.round)));
+            target.and_modify(|target| {
+                target.accepted_round = target.accepted_round.max(Some(slice.round))
+            });
         }
     }
 
-    /// Removes a piece on which the receiver has had the last word.
+    /// Removes a piece that the receiver has accepted or finally refused.
     pub(super) fn end(&mut self, index: usize) -> Piece {
         let piece = self.remove(index);
-        for key in piece.targets.iter().take_while(|_| !self.freed.is_empty()) {
+        for key in piece
+            .targets
+            .iter()
+            .take_while(|_| !self.released_targets.is_empty())
+        {
             if !self.targets.contains_key(key) {
-                let late = self.late.entry(*key);
-                late.and_modify(|standing| *standing = Standing::CatchingUp);
+                let late = self.late_targets.entry(*key);
+                late.and_modify(|standing| *standing = TargetStatus::CatchingUp);
             }
         }
         piece
     }
 
-    /// Removes the pieces that are not in flight and `is_lost`. Their targets keep their standing,
-    /// or the next records would hold up all others again.
+    /// Removes the pieces that are not in flight and `is_lost`. Their targets keep their status, or
+    /// the next records would hold up all others again.
     pub(super) fn expire(&mut self, is_lost: impl Fn(&Piece) -> bool) -> Vec<Piece> {
         let mut lost = Vec::new();
         for index in (0..self.pieces.len()).rev() {
@@ -270,7 +287,7 @@ impl Window {
             }
             self.targets.remove(key);
             if self.is_held(*key) {
-                self.freed.push(*key);
+                self.released_targets.push(*key);
             }
         }
         if !remaining.is_empty() {
@@ -281,26 +298,32 @@ impl Window {
         piece
     }
 
-    /// Has the waiting pieces looked at again that have a target which `has_changed`.
+    /// Makes the waiting pieces due that have a target which `has_changed`, so that they are
+    /// checked again.
     fn wake(&mut self, has_changed: impl Fn(u64) -> bool) {
         for piece in &mut self.pieces {
-            if piece.state == State::Waiting && piece.targets.iter().any(|key| has_changed(*key)) {
-                piece.state = State::Due(0);
+            if piece.state == PieceState::Waiting
+                && piece.targets.iter().any(|key| has_changed(*key))
+            {
+                piece.state = PieceState::Due(0);
             }
         }
     }
 
-    /// Lets the pieces go on that this one may have stopped.
+    /// Wakes the pieces that this one may have blocked.
     pub(super) fn wake_followers(&mut self, index: usize) {
         let targets = AHashSet::from_iter(self.pieces[index].targets.iter().copied());
         self.wake(|key| targets.contains(&key));
     }
 
-    /// Holds the targets of the pieces whose trouble has lasted.
-    pub(super) fn hold_troubled(&mut self, now_ms: u64) {
+    /// Holds the targets of the pieces that have failed for long enough.
+    pub(super) fn hold_failing(&mut self, now_ms: u64) {
         let mut targets = Vec::new();
         for piece in &self.pieces {
-            if let Some((_, standing)) = piece.hold().filter(|(from_ms, _)| *from_ms <= now_ms) {
+            if let Some((_, standing)) = piece
+                .pending_hold()
+                .filter(|(from_ms, _)| *from_ms <= now_ms)
+            {
                 targets.extend(piece.targets.iter().map(|key| (*key, standing)));
             }
         }
@@ -309,28 +332,29 @@ impl Window {
         }
     }
 
-    /// Gives targets at least these standings.
-    pub(super) fn hold(&mut self, targets: impl IntoIterator<Item = (u64, Standing)>) {
+    /// Sets the status of each target, unless it already has a worse one.
+    pub(super) fn hold(&mut self, targets: impl IntoIterator<Item = (u64, TargetStatus)>) {
         for (key, standing) in targets {
-            let known = self.late.entry(key).or_insert(standing);
+            let known = self.late_targets.entry(key).or_insert(standing);
             *known = standing.max(*known);
         }
         for index in 0..self.pieces.len() {
-            self.pieces[index].standing = self.least_standing(&self.pieces[index]);
+            self.pieces[index].target_status = self.best_status(&self.pieces[index]);
         }
         self.wake(|_| true);
         self.count_held();
         self.has_conflict = false;
     }
 
-    pub(super) fn take_freed(&mut self) -> Vec<u64> {
-        std::mem::take(&mut self.freed)
+    pub(super) fn take_released_targets(&mut self) -> Vec<u64> {
+        std::mem::take(&mut self.released_targets)
     }
 
-    /// Lets the late targets flow again that have no held piece, unless `is_behind` says so.
+    /// Clears the late status of the targets that have no held piece, unless `is_behind` is true
+    /// for them.
     pub(super) fn retain_late(&mut self, is_behind: impl Fn(u64) -> bool) {
-        self.late.retain(|key, standing| {
-            is_behind(*key) || (*standing >= Standing::Held && self.targets.contains_key(key))
+        self.late_targets.retain(|key, standing| {
+            is_behind(*key) || (*standing >= TargetStatus::Held && self.targets.contains_key(key))
         });
     }
 }

@@ -15,7 +15,7 @@
 
 use super::receiver::{CANARY, Network};
 use super::{Sample, World};
-use crate::internal::{Books, Form, Outgoing};
+use crate::internal::{Form, OutgoingRequest, SampleAccounts};
 use crate::{RequestId, SendResult};
 use ringscrape_wal::scrape::Position;
 use std::collections::{BTreeMap, HashMap, VecDeque};
@@ -67,7 +67,7 @@ pub(super) struct Judge<'a> {
     refusals: HashMap<Sample, (Form, SendResult)>,
     upcoming: RequestId,
     tenants: HashMap<String, Tenant>,
-    books: Books,
+    books: SampleAccounts,
     was_killed: bool,
 }
 
@@ -83,7 +83,7 @@ impl<'a> Judge<'a> {
             refusals: HashMap::new(),
             upcoming: RequestId(0),
             tenants: HashMap::new(),
-            books: Books::default(),
+            books: SampleAccounts::default(),
             was_killed: false,
         }
     }
@@ -107,13 +107,13 @@ impl<'a> Judge<'a> {
         self.in_flight.clear();
         self.upcoming = RequestId(0);
         self.tenants.clear();
-        self.books = Books::default();
+        self.books = SampleAccounts::default();
         self.was_killed = true;
     }
 
-    pub(super) fn sent(&mut self, outgoing: &Outgoing, samples: &[Sample], now_ms: u64) {
+    pub(super) fn sent(&mut self, outgoing: &OutgoingRequest, samples: &[Sample], now_ms: u64) {
         let name = outgoing.tenant.as_deref().unwrap_or_default();
-        let samples = Vec::from_iter(samples.iter().copied().filter(|it| *it != CANARY));
+        let samples = Vec::from_iter(samples.iter().copied().filter(|sample| *sample != CANARY));
         for sample in &samples {
             assert!(
                 !self.series_of(*sample).is_in_flight,
@@ -159,11 +159,11 @@ impl<'a> Judge<'a> {
     }
 
     /// `books` are those after the queue has handled the response.
-    pub(super) fn answered(
+    pub(super) fn responded(
         &mut self,
         id: RequestId,
         result: &SendResult,
-        books: Books,
+        books: SampleAccounts,
         network: &Network<'_>,
         now_ms: u64,
     ) {
@@ -175,16 +175,23 @@ impl<'a> Judge<'a> {
             settled == 0 || settled == count,
             "{settled} of {count} are settled"
         );
-        let stored = sent.samples.iter().filter(|it| network.has(**it)).count();
+        let stored = sent
+            .samples
+            .iter()
+            .filter(|sample| network.has(**sample))
+            .count();
         let acknowledged = books.acknowledged - before.acknowledged;
         assert!(acknowledged <= stored as u64, "acknowledged but not stored");
 
         let status = result.status().unwrap_or(0);
-        let has_stored_the_rest = result.written().is_some_and(|it| it.samples > 0);
+        let has_stored_the_rest = result.written().is_some_and(|written| written.samples > 0);
         // A 204 may have ignored 2.0, after a refusal in 1.0.
         let has_read = status == 204 && acknowledged == count;
         let is_accepted = (has_read || has_stored_the_rest) && settled == count;
-        let refusal = sent.samples.first().and_then(|it| self.refusals.remove(it));
+        let refusal = sent
+            .samples
+            .first()
+            .and_then(|sample| self.refusals.remove(sample));
         if is_accepted {
             let tenant = self.tenants.get_mut(&sent.tenant).unwrap();
             tenant.accepted += 1;
@@ -253,8 +260,8 @@ impl<'a> Judge<'a> {
         );
     }
 
-    /// Checks the books after a poll, which `has_read_all` if nothing is only in the log.
-    pub(super) fn check_books(&self, books: Books, has_read_all: bool) {
+    /// Checks the books after a poll, which `has_read_all` if nothing is only in the WAL.
+    pub(super) fn check_books(&self, books: SampleAccounts, has_read_all: bool) {
         assert_eq!(
             books.settled(),
             self.books.settled(),
@@ -276,7 +283,7 @@ impl<'a> Judge<'a> {
         let fates = &self.fates;
         while self
             .queued
-            .pop_front_if(|it| fates[*it as usize].is_settled)
+            .pop_front_if(|index| fates[*index as usize].is_settled)
             .is_some()
         {}
         if let Some(oldest) = self.queued.front() {

@@ -13,7 +13,7 @@ mod shards;
 use super::bench::{Rng, Source, source};
 use crate::Message;
 use crate::compress::request::{Compression, Compressor};
-use crate::compress::v2::rewrite::as_second_version;
+use crate::compress::v2::rewrite::to_v2;
 use crate::encode::{Options, TargetLabels, encode, positions};
 use receiver::{Behaviour, Network, Outage};
 use refusal::{Content, Refusal};
@@ -67,7 +67,8 @@ impl World {
         let plain_samples = if seed % 50 == 49 { 2_000 } else { 200 };
         let count = pick(rng, &[1, 2, 5, 20]);
         let mean = u64::from(plain_samples) * pick(rng, &[1, 3, 6, 12, 30]) / 3 / count;
-        let (mut targets, mut series) = (Vec::new(), 0);
+        let mut targets = Vec::new();
+        let mut series = 0;
         for _ in 0..count {
             let len = (2 + mean / 2 + rng.below(mean)) as u32;
             targets.push(series..series + len);
@@ -142,7 +143,7 @@ impl World {
         let is_harmless = |refusal: &Refusal| !refusal.is_final() && !refusal.stores_the_rest;
         self.refusal
             .as_ref()
-            .is_none_or(|it| is_harmless(it) && !matches!(it.status, 403 | 405))
+            .is_none_or(|refusal| is_harmless(refusal) && !matches!(refusal.status, 403 | 405))
             && self.behaviours.iter().all(Behaviour::asks_for_repeats)
     }
 
@@ -152,7 +153,7 @@ impl World {
 
     fn target_of(&self, sample: Sample) -> usize {
         self.targets
-            .partition_point(|own| own.end <= sample % self.series)
+            .partition_point(|target| target.end <= sample % self.series)
     }
 
     fn scraped_ms(&self, sample: Sample) -> u64 {
@@ -173,7 +174,7 @@ impl World {
                 shards.scraped(target, first + own.start..first + own.end, now_ms);
             }
             for (id, result) in network.step(now_ms) {
-                shards.answered(id, &result, &network, now_ms);
+                shards.responded(id, &result, &network, now_ms);
             }
             shards.step(&mut network, now_ms);
             if now_ms % 1_000 == 0 && scrapes.peek().is_none() && shards.are_drained() {
@@ -198,7 +199,8 @@ fn scrape_of(source: &Source, mut samples: Range<Sample>, now_ms: u64) -> Scrape
 
 fn sample_bytes(samples: u32, message: Message) -> f64 {
     let scrape = scrape_of(&source(0, samples as usize), 0..samples, 100_000);
-    let (mut raw, labels) = (Vec::new(), TargetLabels::new(&scrape.target));
+    let mut raw = Vec::new();
+    let labels = TargetLabels::new(&scrape.target);
     encode(
         &mut raw,
         &scrape,
@@ -208,7 +210,7 @@ fn sample_bytes(samples: u32, message: Message) -> f64 {
         |_| None,
     );
     if message == Message::V2 {
-        raw = as_second_version(&raw);
+        raw = to_v2(&raw);
     }
     Compressor::new().compress(&raw, Compression::Snappy).len() as f64 / f64::from(samples)
 }

@@ -52,13 +52,18 @@ pub(super) struct Behaviour {
 
 impl Behaviour {
     pub(super) fn remove_limits(&mut self) {
-        (self.link, self.samples_max, self.bytes_max, self.rate) = (None, None, None, None);
+        self.link = None;
+        self.samples_max = None;
+        self.bytes_max = None;
+        self.rate = None;
     }
 
     /// Whether no limit is answered as if the samples were at fault.
     pub(super) fn asks_for_repeats(&self) -> bool {
         let limits = [self.samples_max, self.bytes_max].into_iter().flatten();
-        let mut errors = limits.map(|it| it.1).chain(self.rate.map(|it| it.2));
+        let mut errors = limits
+            .map(|limit| limit.1)
+            .chain(self.rate.map(|rate| rate.2));
         errors.all(|Error(code, _)| !matches!(code, 400 | 403 | 409 | 413 | 422))
     }
 
@@ -121,7 +126,8 @@ pub(super) struct Outage {
 
 impl Outage {
     pub(super) fn new(rng: &mut Rng) -> Self {
-        let (start_ms, error) = (rng.below(60_000), Error::new(rng, 503));
+        let start_ms = rng.below(60_000);
+        let error = Error::new(rng, 503);
         let len_ms_max = pick(rng, &[1, 10_000, 60_000, 180_000, 180_000, 2_400_000]);
         let faults = [
             Fault::Unreached,
@@ -156,7 +162,7 @@ pub(super) struct Network<'a> {
     rng: Rng,
     /// The requests on the link, each with its bytes left and its deadline.
     posts: Vec<(Post, f64, u64)>,
-    answers: Vec<(u64, u64, SendResult)>,
+    responses: Vec<(u64, u64, SendResult)>,
     /// The rate limit's tokens, and when they were counted.
     bucket: (f64, u64),
     latest: Vec<Option<Sample>>,
@@ -170,7 +176,7 @@ impl<'a> Network<'a> {
             world,
             rng: Rng(!world.seed),
             posts: Vec::new(),
-            answers: Vec::new(),
+            responses: Vec::new(),
             bucket: (f64::MAX, 0),
             latest: vec![None; world.series as usize],
             stored: vec![false; (world.rounds() * world.series) as usize],
@@ -194,7 +200,7 @@ impl<'a> Network<'a> {
     /// Ends a request whose process has been killed. It has arrived, or never will.
     pub(super) fn abandon(&mut self, id: u64) {
         self.posts.retain(|(post, ..)| post.id != id);
-        self.answers.retain(|(_, own, _)| *own != id);
+        self.responses.retain(|(_, request, _)| *request != id);
     }
 
     /// Returns the requests that have ended.
@@ -202,10 +208,12 @@ impl<'a> Network<'a> {
         if !self.posts.is_empty() {
             self.transfer(now_ms);
         }
-        if self.answers.iter().all(|(at_ms, ..)| *at_ms > now_ms) {
+        if self.responses.iter().all(|(at_ms, ..)| *at_ms > now_ms) {
             return Vec::new();
         }
-        let ended = self.answers.extract_if(.., |(at_ms, ..)| *at_ms <= now_ms);
+        let ended = self
+            .responses
+            .extract_if(.., |(at_ms, ..)| *at_ms <= now_ms);
         ended.map(|(_, id, result)| (id, result)).collect()
     }
 
@@ -232,15 +240,17 @@ impl<'a> Network<'a> {
         });
         for (post, left, deadline_ms) in Vec::from_iter(ended) {
             let at_ms = now_ms + (now.latency.0 * (now.latency.1 * self.rng.normal()).exp()) as u64;
-            let result = (left <= 0.0).then(|| self.answer(&post, now, now_ms));
+            let result = (left <= 0.0).then(|| self.respond(&post, now, now_ms));
             let result = result.filter(|_| at_ms < deadline_ms);
             let result = result.unwrap_or(SendResult::TimedOut);
-            self.answers.push((at_ms.min(deadline_ms), post.id, result));
+            self.responses
+                .push((at_ms.min(deadline_ms), post.id, result));
         }
     }
 
-    fn answer(&mut self, post: &Post, now: &Behaviour, now_ms: u64) -> SendResult {
-        let (Outage { time_ms, fault }, count) = (&self.world.outage, post.samples.len() as u32);
+    fn respond(&mut self, post: &Post, now: &Behaviour, now_ms: u64) -> SendResult {
+        let Outage { time_ms, fault } = &self.world.outage;
+        let count = post.samples.len() as u32;
         let is_hit = |since_ms| now_ms >= time_ms.start && since_ms < time_ms.end;
         match *fault {
             Fault::Unreached if is_hit(now_ms) => return SendResult::Unreached("refused".into()),
@@ -250,7 +260,8 @@ impl<'a> Network<'a> {
             Fault::RevokedToken if is_hit(post.token_ms) => return status(401, ""),
             _ => {}
         }
-        let above = |limit: Option<(u32, Error)>, size| Some(limit.filter(|it| size > it.0)?.1);
+        let above =
+            |limit: Option<(u32, Error)>, size| Some(limit.filter(|limit| size > limit.0)?.1);
         let errors = [
             self.rng
                 .chance(now.errors_percent)
@@ -279,12 +290,13 @@ impl<'a> Network<'a> {
             .world
             .refusal
             .as_ref()
-            .filter(|one| one.stores_the_rest && !one.is_final())
+            .filter(|refusal| refusal.stores_the_rest && !refusal.is_final())
         {
             // A receiver that can fail for some series alone stores those in another backend.
-            let is_apart = |one: &Sample| *one != CANARY && refusal.hits_series(self.world, *one);
+            let is_apart =
+                |sample: &Sample| *sample != CANARY && refusal.hits_series(self.world, *sample);
             let (apart, rest): (Vec<_>, Vec<_>) = post.samples.iter().copied().partition(is_apart);
-            if rest.iter().any(|one| self.is_late(*one)) {
+            if rest.iter().any(|sample| self.is_late(*sample)) {
                 self.store(&apart).ok();
             }
         }
@@ -298,9 +310,10 @@ impl<'a> Network<'a> {
         }
     }
 
-    /// The answer to a request with samples that the world's refusal hits.
+    /// The response to a request with samples that the world's refusal hits.
     fn refuse(&mut self, post: &Post, now_ms: u64) -> Option<SendResult> {
-        let (world, refusal) = (self.world, self.world.refusal.as_ref()?);
+        let world = self.world;
+        let refusal = self.world.refusal.as_ref()?;
         let is_hit = |sample: &Sample| match (post.canary_ms, refusal.content) {
             (Some(at_ms), Content::Age(age_ms)) => at_ms < now_ms as i64 - age_ms as i64,
             (Some(_), _) => false,
@@ -309,12 +322,14 @@ impl<'a> Network<'a> {
         (now_ms < world.scraping_ms && post.samples.iter().any(is_hit)).then_some(())?;
         // No sender could repeat a sample that the receiver itself has let a later one overtake.
         let mut retried = HashSet::new();
-        let rest = post.samples.iter().filter(|one| {
-            let series = *one % world.series;
-            retried.extend((is_hit(one) && !refusal.is_final()).then_some(series));
-            refusal.stores_the_rest && !is_hit(one) && !retried.contains(&series)
+        let rest = post.samples.iter().filter(|sample| {
+            let series = *sample % world.series;
+            retried.extend((is_hit(sample) && !refusal.is_final()).then_some(series));
+            refusal.stores_the_rest && !is_hit(sample) && !retried.contains(&series)
         });
-        let count = rest.filter(|one| self.store(&[**one]).is_ok()).count();
+        let count = rest
+            .filter(|sample| self.store(&[**sample]).is_ok())
+            .count();
         Some(match (post.form.message, refusal.status) {
             (Message::V2, 400) => written(400, refusal.text, count as u64),
             _ => retry_after(refusal.status, refusal.text, refusal.retry_after_ms),

@@ -70,7 +70,8 @@ impl Refusal {
             Content::Tenant(pick(rng, &[2, 5, 20])),
             Content::Age(pick(rng, &[90_000, 150_000])),
         ];
-        let (content, start_ms) = (pick(rng, &contents), rng.below(40_000));
+        let content = pick(rng, &contents);
+        let start_ms = rng.below(40_000);
         let (status, text, time_ms) = match content {
             Content::Age(_) | Content::OldTimestamps => (
                 pick(rng, &[400, 400, 422]),
@@ -107,7 +108,8 @@ impl Refusal {
 
     /// Whether the receiver refuses the sample at this time.
     pub(super) fn hits(&self, world: &World, sample: Sample, now_ms: u64) -> bool {
-        let (series, target) = (sample % world.series, world.target_of(sample));
+        let series = sample % world.series;
+        let target = world.target_of(sample);
         let index = (series - world.targets[target].start) as usize;
         self.time_ms.contains(&now_ms)
             && match self.content {

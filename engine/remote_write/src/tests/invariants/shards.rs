@@ -5,21 +5,23 @@ use super::receiver::{CANARY, Network, Post, TIMEOUT_MS};
 use super::refusal::{Content, is_counter};
 use super::{STEP_MS, Sample, World, scrape_of};
 use crate::compress::request::{Compression, Form, uncompress};
-use crate::compress::v2::rewrite::as_first_version;
+use crate::compress::v2::rewrite::to_v1;
 use crate::encode::wire::SeriesWalk;
-use crate::internal::{Asker, Books, EndpointQueue, Fronts, Outgoing, Seats};
+use crate::internal::{
+    EndpointQueue, OutgoingRequest, SampleAccounts, TenantPermits, Waiter, Watermarks,
+};
 use crate::post::pace::{Ended, Pace};
 use crate::post::renewal::Renewal;
-use crate::post::shared::{asked_pause_us, load};
-use crate::queue::cut::Cut;
+use crate::post::shared::{classify_load, requested_pause_us};
+use crate::queue::cut::Splitter;
 use crate::tests::bench::{Source, queue_options};
-use crate::tests::log::Log;
 use crate::tests::model::{block, endpoint, map, target};
+use crate::tests::wal::Wal;
 use crate::{Message, Now, Request, SendResult};
 use ringscrape_exposition::protobuf::Fields;
 use ringscrape_model::otlp::{Encoding, Otlp, Transport};
 use ringscrape_model::routing::Tenants;
-use ringscrape_model::settings::{CompressionChoice, Endpoint, ProtobufMessage};
+use ringscrape_model::settings::{CompressionChoice, EndpointConfig, ProtobufMessage};
 use ringscrape_wal::cursor::Part;
 use ringscrape_wal::definition::{Family, FamilyKind};
 use ringscrape_wal::scrape::{OptionalColumns, Position, SideTimestamp};
@@ -36,7 +38,7 @@ const SAVE_MS: u64 = 1_000;
 type Saved = ((Position, Position), Vec<Part>);
 
 struct Shard<'a> {
-    log: Log,
+    wal: Wal,
     queue: EndpointQueue,
     judge: Judge<'a>,
     parts: Vec<Part>,
@@ -56,7 +58,7 @@ struct Client {
 /// A request between its queue and its response.
 struct UnderWay {
     shard: usize,
-    outgoing: Outgoing,
+    outgoing: OutgoingRequest,
     samples: Vec<Sample>,
     first_ms: u64,
     /// The time of its permit, and that at which it was posted.
@@ -66,9 +68,9 @@ struct UnderWay {
 
 pub(super) struct Shards<'a> {
     world: &'a World,
-    endpoint: Endpoint,
-    seats: Arc<Seats>,
-    fronts: Fronts,
+    endpoint: EndpointConfig,
+    tenant_permits: Arc<TenantPermits>,
+    watermarks: Watermarks,
     sources: Vec<Source>,
     shards: Vec<Shard<'a>>,
     pace: Pace,
@@ -81,27 +83,26 @@ pub(super) struct Shards<'a> {
     is_traced: bool,
 }
 
-fn endpoint_of(world: &World) -> Endpoint {
+fn endpoint_of(world: &World) -> EndpointConfig {
     let mut endpoint = endpoint();
     endpoint.compression = CompressionChoice::Auto;
     endpoint.queue.samples_per_send_max = 5 * world.plain_samples;
     if world.message == Message::V2 {
         endpoint.protobuf_message = ProtobufMessage::Version2;
     }
-    endpoint.with_settings(|own| {
-        own.otlp = world.is_otlp.then_some(Otlp {
-            spreads_targets: false,
-            transport: Transport::Http,
-            encoding: Encoding::None,
-            bytes_per_send_max: 4 << 20,
-        });
-        own.routing.tenants = world.tenants.map(|_| Tenants {
-            label: "team".into(),
-            header: "X-Scope-OrgID".into(),
-            default: None,
-            count_max: 9,
-        });
-    })
+    endpoint.otlp = world.is_otlp.then_some(Otlp {
+        spreads_targets: false,
+        transport: Transport::Http,
+        encoding: Encoding::None,
+        bytes_per_send_max: 4 << 20,
+    });
+    endpoint.routing.tenants = world.tenants.map(|_| Tenants {
+        label: "team".into(),
+        header: "X-Scope-OrgID".into(),
+        default: None,
+        count_max: 9,
+    });
+    endpoint
 }
 
 impl<'a> Shards<'a> {
@@ -109,8 +110,8 @@ impl<'a> Shards<'a> {
         let mut all = Self {
             world,
             endpoint: endpoint_of(world),
-            seats: Arc::default(),
-            fronts: Fronts::default(),
+            tenant_permits: Arc::default(),
+            watermarks: Watermarks::default(),
             sources: Vec::from_iter((0..world.targets.len()).map(|key| source_of(world, key))),
             shards: Vec::new(),
             pace: Pace::new(1, 50).with_timeout(TIMEOUT_MS),
@@ -122,12 +123,12 @@ impl<'a> Shards<'a> {
             is_traced: std::env::var_os("RINGSCRAPE_TEST_SEED").is_some(),
         };
         for _ in 0..world.shards {
-            let mut log = Log::new();
-            log.is_pushed = world.is_pushed;
-            let saved = ((log.end(), log.end()), Vec::new());
+            let mut wal = Wal::new();
+            wal.is_pushed = world.is_pushed;
+            let saved = ((wal.end(), wal.end()), Vec::new());
             all.shards.push(Shard {
-                queue: all.start(&saved, log.end(), 0),
-                log,
+                queue: all.start(&saved, wal.end(), 0),
+                wal,
                 judge: Judge::new(world),
                 parts: Vec::new(),
                 saved,
@@ -141,9 +142,9 @@ impl<'a> Shards<'a> {
     fn start(&self, (cursor, parts): &Saved, run_start: Position, now_ms: u64) -> EndpointQueue {
         let mut options = queue_options(self.endpoint.clone(), *cursor, run_start);
         options.isolation_requests_per_s = 100.0 / self.world.shards as f64;
-        let sharing = (self.seats.clone(), self.world.shards);
+        let sharing = (self.tenant_permits.clone(), self.world.shards);
         let mut queue = EndpointQueue::new(options, parts, sharing, now_of(now_ms));
-        queue.join(&self.fronts, EPOCH_MS as i64, now_of(now_ms));
+        queue.join_watermarks(&self.watermarks, EPOCH_MS as i64, now_of(now_ms));
         queue
     }
 
@@ -151,7 +152,7 @@ impl<'a> Shards<'a> {
         let shard = &mut self.shards[target % self.world.shards];
         let mut scrape = scrape_of(&self.sources[target], samples, EPOCH_MS + now_ms);
         let refusal = self.world.refusal.as_ref();
-        if refusal.is_some_and(|it| it.content == Content::OldTimestamps) {
+        if refusal.is_some_and(|refusal| refusal.content == Content::OldTimestamps) {
             let old = SideTimestamp {
                 index: 0,
                 timestamp_ms: scrape.timestamp_ms - 2 * 3_600_000,
@@ -161,16 +162,16 @@ impl<'a> Shards<'a> {
                 ..OptionalColumns::default()
             }));
         }
-        let before = shard.log.entries.len();
-        shard.log.append(scrape);
-        for entry in &shard.log.entries[before..] {
+        let before = shard.wal.entries.len();
+        shard.wal.append(scrape);
+        for entry in &shard.wal.entries[before..] {
             let samples = entry.scrape.values.iter().map(|value| sample_of(*value));
             shard.judge.logged(samples, entry.position);
         }
         shard.wake_ms = 0;
     }
 
-    pub(super) fn answered(
+    pub(super) fn responded(
         &mut self,
         id: u64,
         result: &SendResult,
@@ -182,14 +183,15 @@ impl<'a> Shards<'a> {
         if self.is_traced {
             trace(&ended, result, now_ms);
         }
-        let (load, bound) = (load(result, ended.outgoing.fails_alone), self.pace.bound());
+        let load = classify_load(result, ended.outgoing.is_isolated_failure);
+        let bound = self.pace.bound();
         if self.world.tenants.is_none() {
             self.pace.ended(Ended {
                 started_us: ended.permitted_us,
                 ended_us: now_ms * 1_000,
                 bytes: request.body.len() as u64,
                 load,
-                retry_after_us: asked_pause_us(load, result),
+                retry_after_us: requested_pause_us(load, result),
             });
         }
         if self.pace.bound() != bound {
@@ -202,9 +204,8 @@ impl<'a> Shards<'a> {
                 token_ms,
             } = &mut self.client;
             let time_ms = ended.posted_ms..now_ms;
-            connected_ms
-                .take_if(|_| renewal.takes_new_connections(request.attempt, result, time_ms));
-            token_ms.take_if(|_| renewal.takes_new_token(request.attempt, result, now_ms));
+            connected_ms.take_if(|_| renewal.should_reconnect(request.attempt, result, time_ms));
+            token_ms.take_if(|_| renewal.should_renew_token(request.attempt, result, now_ms));
         }
         let shard = &mut self.shards[ended.shard];
         let elapsed_us = (now_ms - ended.posted_ms) * 1_000;
@@ -212,7 +213,7 @@ impl<'a> Shards<'a> {
         queue.on_result(request.id, result, elapsed_us, now_of(now_ms));
         let books = books_of(queue, now_ms);
         let judge = &mut shard.judge;
-        judge.answered(request.id, result, books, network, now_ms);
+        judge.responded(request.id, result, books, network, now_ms);
         let tenant = ended.outgoing.tenant.as_deref().unwrap_or_default();
         judge.check_divisions(tenant, queue.paid_divisions(tenant));
         shard.wake_ms = 0;
@@ -227,11 +228,11 @@ impl<'a> Shards<'a> {
             for shard in &mut self.shards {
                 if is_now(time_ms.start) {
                     let targets = Vec::from_iter((0..self.sources.len() as u64).step_by(*every));
-                    shard.queue.hold(id, &targets, shard.log.end());
-                    shard.fences.insert(id, (targets, shard.log.end()));
+                    shard.queue.close_fence(id, &targets, shard.wal.end());
+                    shard.fences.insert(id, (targets, shard.wal.end()));
                 }
                 if is_now(time_ms.end) {
-                    shard.queue.let_go(id, &[]);
+                    shard.queue.open_fence(id, &[]);
                     shard.fences.remove(&id);
                     shard.wake_ms = 0;
                 }
@@ -258,16 +259,16 @@ impl<'a> Shards<'a> {
                 self.shards[index].saved
             );
         }
-        self.waiting.retain(|it| it.shard != index);
-        self.permitted.retain(|it| it.shard != index);
-        for (id, _) in self.in_flight.extract_if(.., |_, it| it.shard == index) {
+        self.waiting.retain(|way| way.shard != index);
+        self.permitted.retain(|way| way.shard != index);
+        for (id, _) in self.in_flight.extract_if(.., |_, way| way.shard == index) {
             network.abandon(id);
         }
         self.pace = Pace::new(1, 50).with_timeout(TIMEOUT_MS);
-        self.shards[index].log.segment += 1;
+        self.shards[index].wal.segment += 1;
         let queue = self.start(
             &self.shards[index].saved,
-            self.shards[index].log.end(),
+            self.shards[index].wal.end(),
             now_ms,
         );
         let shard = &mut self.shards[index];
@@ -275,7 +276,7 @@ impl<'a> Shards<'a> {
         shard.parts = shard.saved.1.clone();
         shard.judge.killed();
         for (id, (targets, from)) in &shard.fences {
-            shard.queue.hold(*id, targets, *from);
+            shard.queue.close_fence(*id, targets, *from);
         }
         self.shards.iter_mut().for_each(|shard| shard.wake_ms = 0);
     }
@@ -285,7 +286,7 @@ impl<'a> Shards<'a> {
         let free = shard.queue.requests_free(self.pace.bound());
         let mut out = Vec::new();
         let queue = &mut shard.queue;
-        let polled = queue.poll(&mut shard.log, now_of(now_ms), free, &mut out);
+        let polled = queue.poll(&mut shard.wal, now_of(now_ms), free, &mut out);
         shard.wake_ms = match polled.more {
             true => 0,
             false => polled.wake_at_ms.unwrap_or(u64::MAX),
@@ -360,16 +361,18 @@ impl<'a> Shards<'a> {
     /// Whether all is sent, and no target is late any more.
     pub(super) fn are_drained(&self) -> bool {
         self.shards.iter().all(|shard| {
-            let lacking = shard.queue.lacking(shard.log.end(), true, Asker::FOR_ALL);
-            shard.queue.cursor().0 >= shard.log.records_end()
+            let unacknowledged = shard
+                .queue
+                .unacknowledged(shard.wal.end(), true, Waiter::FOR_ALL);
+            shard.queue.cursor().0 >= shard.wal.records_end()
                 && shard.parts.is_empty()
-                && lacking == Some(Vec::new())
+                && unacknowledged == Some(Vec::new())
         })
     }
 }
 
-fn books_of(queue: &EndpointQueue, now_ms: u64) -> Books {
-    Books::of(&queue.stats(), &queue.routing_stats(now_of(now_ms)))
+fn books_of(queue: &EndpointQueue, now_ms: u64) -> SampleAccounts {
+    SampleAccounts::of(&queue.stats(), &queue.routing_stats(now_of(now_ms)))
 }
 
 fn trace(ended: &UnderWay, result: &SendResult, now_ms: u64) {
@@ -436,29 +439,31 @@ fn points_of(request: &Request) -> (Vec<Sample>, u64) {
     fn parts<'a>(message: &'a [u8], numbers: &[u64]) -> impl Iterator<Item = &'a [u8]> {
         let fields = Fields::new(message).map(Result::unwrap);
         fields
-            .filter(|(own, _)| numbers.contains(own))
+            .filter(|(number, _)| numbers.contains(number))
             .map(|(_, value)| value.bytes().unwrap())
     }
-    let scopes = parts(&request.body, &[1]).flat_map(|one| parts(one, &[2]));
+    let scopes = parts(&request.body, &[1]).flat_map(|message| parts(message, &[2]));
     let data = scopes
-        .flat_map(|one| parts(one, &[2]))
-        .flat_map(|one| parts(one, &[5, 7]));
-    let samples = data.flat_map(|one| parts(one, &[1])).map(|point| {
+        .flat_map(|scope| parts(scope, &[2]))
+        .flat_map(|message| parts(message, &[5, 7]));
+    let samples = data.flat_map(|message| parts(message, &[1])).map(|point| {
         let mut fields = Fields::new(point).map(Result::unwrap);
         sample_of(
             fields
-                .find(|(own, _)| *own == 4)
+                .find(|(number, _)| *number == 4)
                 .unwrap()
                 .1
                 .double()
                 .unwrap(),
         )
     });
-    let cut = Cut::Points(Box::new(crate::otlp::request::Cut::new(&request.body)));
+    let cut = Splitter::Points(Box::new(crate::otlp::request::PointSplitter::new(
+        &request.body,
+    )));
     (samples.collect(), first_ms(cut))
 }
 
-fn first_ms(mut cut: Cut<'_>) -> u64 {
+fn first_ms(mut cut: Splitter<'_>) -> u64 {
     cut.next();
     cut.kind_and_time().1 as u64
 }
@@ -467,7 +472,7 @@ fn first_ms(mut cut: Cut<'_>) -> u64 {
 fn samples_of(request: &Request) -> (Vec<Sample>, u64) {
     let mut raw = uncompress(&request.body, request.form.compression);
     if request.form.message == Message::V2 {
-        raw = as_first_version(&raw);
+        raw = to_v1(&raw);
     }
     let mut samples = Vec::new();
     for (whole, labels) in SeriesWalk::new(&raw) {
@@ -478,5 +483,5 @@ fn samples_of(request: &Request) -> (Vec<Sample>, u64) {
             fields = &fields[2 + usize::from(*len)..];
         }
     }
-    (samples, first_ms(Cut::new(&raw, Message::V1)))
+    (samples, first_ms(Splitter::new(&raw, Message::V1)))
 }

@@ -8,12 +8,12 @@ use ringscrape_wal::definition::Target;
 use ringscrape_wal::scrape::SideTimestamp;
 
 /// Each sample with the attributes of its resource after the first two.
-fn placed(endpoint: Endpoint, records: &[Scrape]) -> Vec<String> {
+fn placed(endpoint: EndpointConfig, records: &[Scrape]) -> Vec<String> {
     let all = sent(endpoint, records.to_vec()).resource_metrics;
-    Vec::from_iter(all.into_iter().flat_map(|one| {
-        let resource = pairs(&one.resource.as_ref().unwrap().attributes[2..]);
+    Vec::from_iter(all.into_iter().flat_map(|metrics| {
+        let resource = pairs(&metrics.resource.as_ref().unwrap().attributes[2..]);
         let lines = points(&Export {
-            resource_metrics: vec![one],
+            resource_metrics: vec![metrics],
         })
         .concat();
         lines.into_iter().map(move |line| line + &resource)
@@ -65,7 +65,8 @@ fn own_timestamps_change_no_resource_and_date_no_target_info() {
 #[test]
 fn up_has_the_namespace_of_its_page_also_while_that_fails() {
     let lines = ["up 1", "a 1", "target_info,os=x,service.namespace=n 1"];
-    let (live, down) = (page(1, &[], &lines), page(1, &[], &["up 0"]));
+    let live = page(1, &[], &lines);
+    let down = page(1, &[], &["up 0"]);
     let records = [
         down.clone(),
         live,
@@ -86,7 +87,9 @@ fn up_has_the_namespace_of_its_page_also_while_that_fails() {
     assert_eq!(placed(endpoint(), &records), expected);
     // The added marker counts as no sample, even in a request of its own that is refused.
     let mut bench = Bench::new(endpoint());
-    records.into_iter().for_each(|one| bench.log.append(one));
+    records
+        .into_iter()
+        .for_each(|scrape| bench.wal.append(scrape));
     let taken = drain(&mut bench, |request| {
         let has_marker = points(&decode(request)).contains(&vec!["up stale".to_owned()]);
         has_marker.then(|| status(400, "out of order sample"))
@@ -101,7 +104,8 @@ fn the_setting_fills_the_resource_of_all_series() {
         attributes: Labels::single("env", "prod"),
         ..Resource::default()
     };
-    let own = endpoint().with_settings(|own| own.conversion.resource = Some(resource));
+    let mut own = endpoint();
+    own.conversion.resource = Some(resource);
     let pod = format!("{}k8s.pod.name", Target::ATTRIBUTE_PREFIX);
     let labels = [("instance", "[fe::1]:80"), ("job", "j"), (&pod, "p")];
     let target = Target::new(1, labels.map(|(a, b)| (a.into(), b.into())).into());
@@ -125,10 +129,10 @@ fn the_setting_fills_the_resource_of_all_series() {
 
     // A search for refused series tells apart those that differ only in their resource.
     let mut bench = Bench::new(own);
-    bench.log.append(records[0].clone());
+    bench.wal.append(records[0].clone());
     bench.queue.flush();
-    let raw = raw(&bench.one());
-    let mut cut = crate::otlp::request::Cut::new(&raw);
+    let raw = raw(&bench.only_request());
+    let mut cut = crate::otlp::request::PointSplitter::new(&raw);
     let text = crate::encode::wire::labels_text(cut.next().unwrap(), 500);
     assert!(text.contains("zone") && !text.contains("env"), "{text}");
 }
@@ -140,7 +144,8 @@ fn timestamped_series_keep_their_labels_under_a_resource_without_identity() {
         separates_timestamped: true,
         ..Resource::default()
     };
-    let own = endpoint().with_settings(|own| own.conversion.resource = Some(resource));
+    let mut own = endpoint();
+    own.conversion.resource = Some(resource);
     let labels = [("instance", "h"), ("job", "j")];
     let target = Target::new(1, labels.map(|(a, b)| (a.into(), b.into())).into());
     for (last, more, job) in [
@@ -158,8 +163,9 @@ fn timestamped_series_keep_their_labels_under_a_resource_without_identity() {
             timestamp_ms: 5,
         }];
         let mut export = sent(own.clone(), [live.clone(), ended(&live)]);
-        export.resource_metrics.retain(|one| {
-            pairs(&one.resource.as_ref().unwrap().attributes) == format!(",server.address=h{more}")
+        export.resource_metrics.retain(|metrics| {
+            pairs(&metrics.resource.as_ref().unwrap().attributes)
+                == format!(",server.address=h{more}")
         });
         let expected = ["1", "stale"].map(|value| format!("late,job={job},instance=h {value}"));
         assert_eq!(points(&export).concat(), expected);
@@ -169,7 +175,8 @@ fn timestamped_series_keep_their_labels_under_a_resource_without_identity() {
 #[test]
 fn a_start_time_depends_on_the_page_alone() {
     let names = vec!["boot".to_owned(), "start".to_owned()];
-    let own = endpoint().with_settings(|own| own.conversion.start_time_metrics = names);
+    let mut own = endpoint();
+    own.conversion.start_time_metrics = names;
     for (more, seconds) in [
         (&["start 7"][..], 7),
         (&["start 7", "g 1", "boot 3"], 3),
@@ -180,11 +187,12 @@ fn a_start_time_depends_on_the_page_alone() {
     ] {
         let record = page(1, &[("c", Counter)], &[&["c_total 1"], more].concat());
         let export = sent(own.clone(), [record]);
-        let data = Vec::from_iter(metrics(&export).into_iter().flat_map(|one| &one.data));
+        let data = Vec::from_iter(metrics(&export).into_iter().flat_map(|metric| &metric.data));
         let [Data::Sum(sum), Data::Gauge(gauge), ..] = data[..] else {
             panic!("{data:?}")
         };
-        let starts = [&sum.data_points, &gauge.data_points].map(|it| it[0].start_time_unix_nano);
+        let starts =
+            [&sum.data_points, &gauge.data_points].map(|points| points[0].start_time_unix_nano);
         assert_eq!(starts, [seconds * 1_000_000_000, 0], "{more:?}");
     }
 }

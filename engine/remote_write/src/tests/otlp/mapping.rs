@@ -29,12 +29,12 @@ fn a_type_is_that_of_the_own_page_also_under_a_new_name() {
         replacement: "new_$1".into(),
         ..RuleConfig::default()
     };
-    let renaming = Endpoint {
+    let mut renaming = EndpointConfig {
         write_relabel_configs: Rules::new(vec![rename]).unwrap(),
         send_metadata: true,
         ..endpoint()
     };
-    let renaming = renaming.with_settings(|own| own.otlp = endpoint().otlp());
+    renaming.otlp = endpoint().otlp;
     let kinds = [
         ("x", Counter),
         ("i", Info),
@@ -100,9 +100,9 @@ fn labels_go_to_resources_and_scopes_and_markers_keep_theirs() {
     let live = page(1, &[], &lines);
     for (record, value) in [(ended(&live), "stale"), (live, "1")] {
         let export = sent(endpoint(), [record]);
-        let origins = export.resource_metrics.iter().map(|one| {
-            let scope = one.scope_metrics[0].scope.as_ref().unwrap();
-            let resource = pairs(&one.resource.as_ref().unwrap().attributes);
+        let origins = export.resource_metrics.iter().map(|metrics| {
+            let scope = metrics.scope_metrics[0].scope.as_ref().unwrap();
+            let resource = pairs(&metrics.resource.as_ref().unwrap().attributes);
             format!(
                 "{resource} {}/{}{}",
                 scope.name,
@@ -170,7 +170,8 @@ fn points_have_their_times_and_exemplars() {
             timestamp_ms,
         })
     };
-    (sides.start_timestamps, sides.timestamps) = (of_histogram(5).into(), of_histogram(9).into());
+    sides.start_timestamps = of_histogram(5).into();
+    sides.timestamps = of_histogram(9).into();
     let labels = [
         ("span_id".into(), "short".into()),
         ("trace_id".into(), "0a".repeat(16).into()),
@@ -182,21 +183,19 @@ fn points_have_their_times_and_exemplars() {
         labels: labels.into(),
     });
     let export = sent(
-        Endpoint {
+        EndpointConfig {
             send_exemplars: true,
             ..endpoint()
         },
         [record],
     );
-    let data = Vec::from_iter(metrics(&export).into_iter().flat_map(|one| &one.data));
+    let data = Vec::from_iter(metrics(&export).into_iter().flat_map(|metric| &metric.data));
     let [Data::Sum(sum), Data::Histogram(histogram)] = data[..] else {
         panic!("{data:?}")
     };
     assert_eq!(sum.data_points[0].start_time_unix_nano, 12_500_000_000);
-    let (point, exemplar) = (
-        &histogram.data_points[0],
-        &histogram.data_points[0].exemplars[0],
-    );
+    let point = &histogram.data_points[0];
+    let exemplar = &histogram.data_points[0].exemplars[0];
     let times = [
         point.start_time_unix_nano,
         exemplar.time_unix_nano,
@@ -215,7 +214,8 @@ fn native(schema: i64, (first, gap): (i64, i64), more: &[u8]) -> Scrape {
         put_varint(&mut span, zigzag(offset));
         put_bytes(&mut bytes, 0x5a, &span);
     }
-    let (mut record, bytes) = (page(1, &[], &["n 0"]), [&bytes, more].concat().into());
+    let mut record = page(1, &[], &["n 0"]);
+    let bytes = [&bytes, more].concat().into();
     record
         .sides
         .get_or_insert_default()
@@ -235,10 +235,8 @@ fn native_histograms_get_dense_buckets_of_a_bounded_number() {
         let Some(Data::ExponentialHistogram(data)) = &metrics(&export)[0].data else {
             panic!("{export:?}")
         };
-        let (point, buckets) = (
-            &data.data_points[0],
-            data.data_points[0].positive.as_ref().unwrap(),
-        );
+        let point = &data.data_points[0];
+        let buckets = data.data_points[0].positive.as_ref().unwrap();
         let counts = &buckets.bucket_counts;
         assert_eq!(
             (point.scale, buckets.offset, counts.len(), point.count),
@@ -253,9 +251,9 @@ fn native_histograms_get_dense_buckets_of_a_bounded_number() {
     ]
     .concat();
     let mut bench = Bench::new(endpoint());
-    bench.log.append(native(-53, (0, 1), &bounds));
+    bench.wal.append(native(-53, (0, 1), &bounds));
     let as_gauge = [0x70, 3];
-    bench.log.append(native(0, (0, 1), &as_gauge));
+    bench.wal.append(native(0, (0, 1), &as_gauge));
     let custom = [
         "n_count 5",
         "n_sum 0",
@@ -293,9 +291,9 @@ fn automatic_series_have_the_same_resource_whatever_the_page_has() {
     };
     let resources = |record: Scrape| {
         let all = sent(endpoint(), [record]).resource_metrics;
-        Vec::from_iter(all.iter().map(|one| {
-            let resource = pairs(&one.resource.as_ref().unwrap().attributes);
-            format!("{}{resource}", one.scope_metrics[0].metrics[0].name)
+        Vec::from_iter(all.iter().map(|metrics| {
+            let resource = pairs(&metrics.resource.as_ref().unwrap().attributes);
+            format!("{}{resource}", metrics.scope_metrics[0].metrics[0].name)
         }))
     };
     let bare = "up,service.name=j,service.instance.id=1";
@@ -309,7 +307,7 @@ fn automatic_series_have_the_same_resource_whatever_the_page_has() {
 #[test]
 fn an_untyped_bucket_counts_as_plain() {
     use crate::otlp::gather::{Options, gather};
-    use crate::otlp::plan::Size;
+    use crate::otlp::plan::SliceSize;
     let lines = [
         "h_bucket,le=1 1",
         "h_bucket,le=2 1",
@@ -327,7 +325,8 @@ fn an_untyped_bucket_counts_as_plain() {
         timestamp_ms_min: None,
     };
     let mut plan = gather(
-        (&record, &labels),
+        &record,
+        &labels,
         options,
         (
             &mut Default::default(),
@@ -336,7 +335,7 @@ fn an_untyped_bucket_counts_as_plain() {
         ),
         &mut |_| None,
     );
-    let size = plan.measure(Size {
+    let size = plan.measure(SliceSize {
         points: 10,
         bytes: 1 << 20,
     });
@@ -356,7 +355,10 @@ fn a_marker_ends_a_native_histogram_as_that_went() {
         let export = with_marker(declared(kind, native(-53, (0, 0), &bounds)));
         assert_eq!(types(&export), ["n: histogram 2, histogram"; 2]);
         let series = ["n_count", "n_sum", "n_bucket,le=4", "n_bucket,le=inf"];
-        assert_eq!(points(&export)[1], series.map(|one| format!("{one} stale")));
+        assert_eq!(
+            points(&export)[1],
+            series.map(|name| format!("{name} stale"))
+        );
         let export = with_marker(declared(kind, native(0, (0, 0), &[])));
         assert_eq!(types(&export), ["n: native 2, histogram"; 2]);
     }
@@ -368,7 +370,8 @@ fn a_marker_ends_a_native_histogram_as_that_went() {
 #[test]
 fn markers_are_gauges_if_the_last_samples_of_their_own_target_were() {
     let of = |key, count| page(key, &[("h", Histogram)], &["h_bucket,le=+Inf -1", count]);
-    let (odd, even) = (of(1, "h_count -1"), of(1, "h_count 1"));
+    let odd = of(1, "h_count -1");
+    let even = of(1, "h_count 1");
     let markers = |before: &[&Scrape]| {
         let records = before.iter().copied().cloned().chain([ended(&even)]);
         let mut all = points(&sent(endpoint(), records));
@@ -390,11 +393,11 @@ fn write_relabelling_may_drop_the_block_that_declares_a_family() {
         action: ringscrape_model::relabel::Action::Drop,
         ..RuleConfig::default()
     };
-    let dropping = Endpoint {
+    let mut dropping = EndpointConfig {
         write_relabel_configs: Rules::new(vec![drop]).unwrap(),
         ..endpoint()
     };
-    let dropping = dropping.with_settings(|own| own.otlp = endpoint().otlp());
+    dropping.otlp = endpoint().otlp;
     let lines = ["c,a=1 1", "c,a=2 1", "c,a=3 1", "c,a=4 1"];
     let export = sent(dropping, [page(1, &[("c", Counter)], &lines)]);
     assert_eq!(types(&export), ["c: sum 2 true, counter"]);

@@ -14,21 +14,23 @@ use opentelemetry_proto::tonic::common::v1::{KeyValue, any_value};
 use opentelemetry_proto::tonic::metrics::v1::{Metric, metric::Data, number_data_point};
 use prost::Message as _;
 use ringscrape_model::otlp::{Encoding, Otlp, Transport};
-use ringscrape_model::settings::Endpoint;
+use ringscrape_model::settings::EndpointConfig;
 use ringscrape_wal::definition::{Family, FamilyKind};
 use ringscrape_wal::scrape::Scrape;
 
-fn endpoint_with(encoding: Encoding, bytes_per_send_max: usize) -> Endpoint {
+fn endpoint_with(encoding: Encoding, bytes_per_send_max: usize) -> EndpointConfig {
     let otlp = Otlp {
         spreads_targets: false,
         transport: Transport::Http,
         encoding,
         bytes_per_send_max,
     };
-    model::endpoint().with_settings(|own| own.otlp = Some(otlp))
+    let mut endpoint = model::endpoint();
+    endpoint.otlp = Some(otlp);
+    endpoint
 }
 
-fn endpoint() -> Endpoint {
+fn endpoint() -> EndpointConfig {
     endpoint_with(Encoding::Gzip, 1 << 20)
 }
 
@@ -38,13 +40,13 @@ fn page(key: u64, kinds: &[(&str, FamilyKind)], lines: &[impl AsRef<str>]) -> Sc
         let (series, value) = line.split_once(' ').unwrap();
         let labels = series
             .split(',')
-            .map(|one| one.split_once('=').unwrap_or(("__name__", one)));
+            .map(|pair| pair.split_once('=').unwrap_or(("__name__", pair)));
         (
             model::map(&Vec::from_iter(labels)),
             value.parse::<f64>().unwrap(),
         )
     };
-    let (series, values): (Vec<LabelMap>, _) = lines.iter().map(|one| read(one.as_ref())).unzip();
+    let (series, values): (Vec<LabelMap>, _) = lines.iter().map(|line| read(line.as_ref())).unzip();
     let mut families = Vec::from_iter(kinds.iter().map(|&(name, kind)| Family {
         name: name.into(),
         help: "Help.".into(),
@@ -54,7 +56,7 @@ fn page(key: u64, kinds: &[(&str, FamilyKind)], lines: &[impl AsRef<str>]) -> Sc
     let names = ["instance", "job"].map(String::from);
     let runs = series
         .chunks(3)
-        .map(|own| whole(&block(&names, own, &std::mem::take(&mut families))));
+        .map(|chunk| whole(&block(&names, chunk, &std::mem::take(&mut families))));
     let labels = [("instance", &*key.to_string()), ("job", "j")];
     Scrape {
         values,
@@ -89,16 +91,16 @@ fn decode(request: &Request) -> Export {
 }
 
 /// The request for these records.
-fn sent(endpoint: Endpoint, records: impl IntoIterator<Item = Scrape>) -> Export {
+fn sent(endpoint: EndpointConfig, records: impl IntoIterator<Item = Scrape>) -> Export {
     let mut bench = Bench::new(endpoint);
     records
         .into_iter()
-        .for_each(|record| bench.log.append(record));
+        .for_each(|record| bench.wal.append(record));
     bench.queue.flush();
-    decode(&bench.one())
+    decode(&bench.only_request())
 }
 
-/// Answers requests until all is sent. Returns the lines that were accepted.
+/// Responds to requests until all is sent. Returns the lines that were accepted.
 fn drain(bench: &mut Bench, mut refuse: impl FnMut(&Request) -> Option<SendResult>) -> Vec<String> {
     let mut accepted = Vec::new();
     bench.queue.flush();
@@ -117,8 +119,8 @@ fn drain(bench: &mut Bench, mut refuse: impl FnMut(&Request) -> Option<SendResul
 }
 
 fn pairs(attributes: &[KeyValue]) -> String {
-    let pair = |one: &KeyValue| match &one.value.as_ref().unwrap().value {
-        Some(any_value::Value::StringValue(text)) => format!(",{}={text}", one.key),
+    let pair = |value: &KeyValue| match &value.value.as_ref().unwrap().value {
+        Some(any_value::Value::StringValue(text)) => format!(",{}={text}", value.key),
         other => panic!("{other:?}"),
     };
     attributes.iter().map(pair).collect()
@@ -128,8 +130,8 @@ fn metrics(export: &Export) -> Vec<&Metric> {
     let scopes = export
         .resource_metrics
         .iter()
-        .flat_map(|one| &one.scope_metrics);
-    scopes.flat_map(|one| &one.metrics).collect()
+        .flat_map(|metrics| &metrics.scope_metrics);
+    scopes.flat_map(|scope| &scope.metrics).collect()
 }
 
 /// The lines that a receiver makes of each point.
@@ -160,7 +162,8 @@ fn points(export: &Export) -> Vec<Vec<String>> {
             Data::Histogram(data) => {
                 for point in &data.data_points {
                     assert_eq!(point.bucket_counts.len(), point.explicit_bounds.len() + 1);
-                    let (mut lines, mut below) = (vec![line("_count", point.count as f64)], 0);
+                    let mut lines = vec![line("_count", point.count as f64)];
+                    let mut below = 0;
                     lines.extend(point.sum.map(|sum| line("_sum", sum)));
                     let bounds = point.explicit_bounds.iter().chain(&[f64::INFINITY]);
                     for (bound, count) in bounds.zip(&point.bucket_counts) {
@@ -175,9 +178,13 @@ fn points(export: &Export) -> Vec<Vec<String>> {
                     let mut lines =
                         vec![line("_count", point.count as f64), line("_sum", point.sum)];
                     let quantiles = point.quantile_values.iter();
-                    lines.extend(
-                        quantiles.map(|one| ("", format!(",quantile={}", one.quantile), one.value)),
-                    );
+                    lines.extend(quantiles.map(|quantile| {
+                        (
+                            "",
+                            format!(",quantile={}", quantile.quantile),
+                            quantile.value,
+                        )
+                    }));
                     add(&point.attributes, point.flags, lines);
                 }
             }

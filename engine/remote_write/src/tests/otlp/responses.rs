@@ -1,7 +1,7 @@
 //! Checks what the queue does with each kind of response to OTLP.
 
 use super::*;
-use crate::otlp::response::Answer;
+use crate::otlp::response::OtlpResponse;
 use crate::{DropCause, Notice};
 use opentelemetry_proto::tonic::collector::metrics::v1::{
     ExportMetricsPartialSuccess, ExportMetricsServiceResponse,
@@ -18,7 +18,7 @@ const LINES: [&str; 6] = [
 
 fn scrape(bench: &mut Bench) {
     let record = page(1, &[("h", FamilyKind::Histogram)], &LINES);
-    bench.log.append(Scrape {
+    bench.wal.append(Scrape {
         timestamp_ms: bench.now_ms as i64,
         ..record
     });
@@ -32,10 +32,13 @@ fn a_partial_success_is_counted_and_shown_and_not_repeated() {
             error_message: "not nice".into(),
         });
         let body = ExportMetricsServiceResponse { partial_success }.encode_to_vec();
-        let mut answer = Some(status(200, &Answer::of_http(200, &body).into_text()));
+        let mut response = Some(status(
+            200,
+            &OtlpResponse::from_http(200, &body).into_text(),
+        ));
         let mut bench = Bench::new(endpoint());
         scrape(&mut bench);
-        assert!(drain(&mut bench, |_| answer.take()).is_empty());
+        assert!(drain(&mut bench, |_| response.take()).is_empty());
         assert_eq!(bench.sent_and_failed(), (sent, 6 - sent));
         assert_eq!(bench.dropped(DropCause::NotWritten), not_written);
         let notices = bench.queue.take_notices();
@@ -48,11 +51,14 @@ fn a_partial_success_is_counted_and_shown_and_not_repeated() {
 #[test]
 fn a_refused_point_is_found_and_sent_apart_until_it_is_taken() {
     for code in [400, 422] {
-        let (mut bench, mut refusals) = (Bench::new(endpoint()), Vec::new());
+        let mut bench = Bench::new(endpoint());
+        let mut refusals = Vec::new();
         for round in 1..=6 {
             scrape(&mut bench);
             let mut received = drain(&mut bench, |request| {
-                let is_bad = metrics(&decode(request)).iter().any(|one| one.name == "h");
+                let is_bad = metrics(&decode(request))
+                    .iter()
+                    .any(|metric| metric.name == "h");
                 refusals.extend(is_bad.then_some(round));
                 is_bad.then(|| status(code, "no histograms"))
             });
@@ -102,9 +108,9 @@ fn errors_have_their_statuses_and_texts() {
         (16, "", &[], (401, None)),
         (99, "", &[], (500, None)),
     ] {
-        let answer = Answer::of_grpc(code, message, details);
-        assert_eq!((answer.code, answer.retry_after_ms), expected);
-        assert!(answer.into_text().starts_with(message));
+        let response = OtlpResponse::from_grpc(code, message, details);
+        assert_eq!((response.code, response.retry_after_ms), expected);
+        assert!(response.into_text().starts_with(message));
     }
     for (code, body, text) in [
         (400, "\x08\x03\x12\x03bad", "bad"),
@@ -112,7 +118,10 @@ fn errors_have_their_statuses_and_texts() {
         (200, "{}", ""),
         (200, "\n\0", ""),
     ] {
-        assert_eq!(Answer::of_http(code, body.as_bytes()).into_text(), text);
+        assert_eq!(
+            OtlpResponse::from_http(code, body.as_bytes()).into_text(),
+            text
+        );
     }
 }
 
@@ -129,10 +138,13 @@ fn a_partial_success_that_names_a_known_refusal_counts_as_one() {
             error_message: message.into(),
         });
         let body = ExportMetricsServiceResponse { partial_success }.encode_to_vec();
-        let mut answer = Some(status(200, &Answer::of_http(200, &body).into_text()));
+        let mut response = Some(status(
+            200,
+            &OtlpResponse::from_http(200, &body).into_text(),
+        ));
         let mut bench = Bench::new(endpoint());
         scrape(&mut bench);
-        assert!(drain(&mut bench, |_| answer.take()).is_empty());
+        assert!(drain(&mut bench, |_| response.take()).is_empty());
         assert_eq!(bench.sent_and_failed(), (sent, 6 - sent), "{message}");
         assert_eq!(bench.dropped(DropCause::BudgetSpent), unknown, "{message}");
     }
@@ -142,7 +154,7 @@ fn a_partial_success_that_names_a_known_refusal_counts_as_one() {
 fn the_discard_of_an_ha_tracker_is_recognised() {
     let words = "replicas did not match";
     for head in ["", "\x08\x06\x12\x16"] {
-        let text = Answer::of_http(202, [head, words].concat().as_bytes()).into_text();
+        let text = OtlpResponse::from_http(202, [head, words].concat().as_bytes()).into_text();
         assert_eq!(text, words);
         assert!(status(202, &text).is_deduplicated());
     }

@@ -17,9 +17,11 @@ fn lines() -> impl Strategy<Value = (Vec<String>, usize)> {
         prop::collection::vec(0..9_u32, 0..5),
     );
     (prop::collection::vec(one, 1..12), any::<bool>()).prop_flat_map(|(all, is_shuffled)| {
-        let (mut lines, mut points) = (Vec::new(), 0);
+        let mut lines = Vec::new();
+        let mut points = 0;
         for (number, (kind, text, steps)) in all.into_iter().enumerate() {
-            let (labels, before) = (format!("a={number}{text}"), lines.len());
+            let labels = format!("a={number}{text}");
+            let before = lines.len();
             let count: u32 = steps.iter().sum();
             let name = ["h", "h", "h", "s", "c_total", "untyped"][kind as usize];
             if kind >= 4 {
@@ -61,18 +63,19 @@ proptest! {
     fn all_samples_come_back_and_no_point_is_divided(
         pages in prop::collection::vec(lines(), 1..4),
         encoding in prop::sample::select(&[Encoding::Gzip, Encoding::Zstd, Encoding::None][..]),
-        (points_max, taken_max, bytes_log) in (1..40_usize, 1..40_usize, 10..20_u32),
+        (points_max, taken_max, bytes_wal) in (1..40_usize, 1..40_usize, 10..20_u32),
     ) {
-        let mut endpoint = endpoint_with(encoding, 1_usize << bytes_log);
+        let mut endpoint = endpoint_with(encoding, 1_usize << bytes_wal);
         endpoint.queue.samples_per_send_max = points_max as u32;
-        let (mut bench, mut taken) = (Bench::new(endpoint), 0);
+        let mut bench = Bench::new(endpoint);
+let mut taken = 0;
         for (key, (lines, _)) in (0..).zip(&pages) {
-            bench.log.append(page(key % 2, &KINDS, lines));
+            bench.wal.append(page(key % 2, &KINDS, lines));
         }
         let mut received = drain(&mut bench, |request| {
             let points = points(&decode(request));
             assert!(points.len() <= points_max);
-            assert!(raw(request).len() <= 1_usize << bytes_log || points.len() == 1);
+            assert!(raw(request).len() <= 1_usize << bytes_wal || points.len() == 1);
             assert_eq!(points.concat().len(), request.samples as usize);
             taken += if points.len() > taken_max { 0 } else { points.len() };
             (points.len() > taken_max).then(|| status(413, ""))
@@ -87,12 +90,13 @@ proptest! {
 
     #[test]
     fn any_record_is_decoded_and_each_sample_counted(
-        scrape in prop_oneof![model::plain().prop_map(|it| it.scrape), model::contradictory()],
+        scrape in prop_oneof![model::plain()
+            .prop_map(|plain| plain.scrape), model::contradictory()],
     ) {
-        let mut bench = Bench::new(Endpoint { send_exemplars: true, ..endpoint() });
+        let mut bench = Bench::new(EndpointConfig { send_exemplars: true, ..endpoint() });
         let skipped = scrape.sides.as_ref().map_or(0, |sides| sides.skipped.len());
         let samples = crate::encode::positions(&scrape) as usize - skipped;
-        bench.log.append(scrape);
+        bench.wal.append(scrape);
         let received = drain(&mut bench, |_| None).len();
         let dropped: u64 = bench.queue.stats().samples_dropped.iter().sum();
         prop_assert_eq!(received + dropped as usize, samples);

@@ -1,4 +1,5 @@
-//! Matches, one at a time, the lines that are written from another form (see `origins`).
+//! Matches, one at a time, the lines that are generated from protobuf or converted text (see
+//! `origins`).
 
 use super::{BodyError, Matcher};
 use crate::matcher::layout::Layout;
@@ -8,7 +9,7 @@ use crate::source_line::SourceLine;
 use ahash::RandomState;
 use ringscrape_exposition::{self as exposition, Next, ParseError, Piece};
 
-/// What ends a written line. Its true value is passed separately.
+/// The dummy value that ends a generated line. The real value is passed separately.
 pub(crate) const LINE_END: &[u8] = b" 0\n";
 
 impl Matcher {
@@ -21,14 +22,14 @@ impl Matcher {
     #[inline(always)]
     fn next_in<'a>(&self, layout: &'a Layout) -> Option<(&'a TextBlock, u32)> {
         let run = layout.runs.get(self.run)?;
-        let raw = || layout.raw(self.run, self.entry);
-        let is_used = self.has_jumped_back && self.scratch.used.contains(raw());
+        let line_index = || layout.line_index(self.run, self.entry);
+        let is_used = self.has_jumped_back && self.scratch.matched_lines.contains(line_index());
         (!is_used).then_some((&*run.block, self.entry))
     }
 
     #[inline(always)]
     fn next(&self) -> Option<(&TextBlock, u32)> {
-        self.next_in(self.expect.as_deref()?)
+        self.next_in(self.expected.as_deref()?)
     }
 
     /// Whether the line that is expected next was written from bytes with this key.
@@ -44,11 +45,11 @@ impl Matcher {
     pub(crate) fn expected_prefix(&self, rest: &[u8]) -> Option<usize> {
         let (block, entry) = self.next()?;
         block
-            .begins(entry, rest, &self.hasher)
+            .matches_start(entry, rest, &self.hasher)
             .then(|| block.prefix_len(entry))
     }
 
-    /// The lines of a text body that last led to the line that is expected next.
+    /// The source lines from which the next expected line was generated in an earlier scrape.
     #[inline]
     pub(crate) fn expected_sources(&self) -> Option<Sources> {
         let (block, entry) = self.next()?;
@@ -58,9 +59,9 @@ impl Matcher {
     /// The block and the index of the line that was taken last. `None` if that was a new line,
     /// which ends the stretch of matched lines.
     fn last_known(&self) -> Option<(&TextBlock, u32)> {
-        let layout = self.expect.as_ref()?;
-        let next = layout.raw(self.run, self.entry);
-        let (run, entry) = (next > self.open).then(|| layout.locate(next - 1))?;
+        let layout = self.expected.as_ref()?;
+        let next = layout.line_index(self.run, self.entry);
+        let (run, entry) = (next > self.segment_start).then(|| layout.locate(next - 1))?;
         Some((&layout.runs[run].block, entry))
     }
 
@@ -75,17 +76,21 @@ impl Matcher {
         true
     }
 
-    /// Takes the line that is expected next. `text_bytes` is about its length.
+    /// Takes the line that is expected next. `text_bytes` is its approximate length.
     #[inline(always)]
     pub(crate) fn take_expected(&mut self, value: f64, text_bytes: usize) {
-        let runs = &self.expect.as_ref().expect("BUG: no line is expected").runs;
+        let runs = &self
+            .expected
+            .as_ref()
+            .expect("BUG: no line is expected")
+            .runs;
         self.entry += 1;
         if self.entry == runs[self.run].to {
             self.run += 1;
             self.entry = runs.get(self.run).map_or(0, |run| run.from);
         }
-        self.matched += 1;
-        self.consumed += text_bytes as u64;
+        self.matched_count += 1;
+        self.consumed_bytes += text_bytes as u64;
         self.scratch.values.push(value);
     }
 
@@ -100,13 +105,13 @@ impl Matcher {
         value: f64,
     ) -> Result<(), BodyError> {
         if let Some(guesses) = self.guesses.take() {
-            self.choose(&guesses, line);
+            self.choose_guess(&guesses, line);
         }
-        let expect = self.expect.take();
+        let expect = self.expected.take();
         let taken = self.find_or_add(expect.as_deref(), line, value);
-        self.expect = expect;
+        self.expected = expect;
         taken.map_err(|error| self.error_with_line(line, error))?;
-        self.consumed += line.len() as u64;
+        self.consumed_bytes += line.len() as u64;
         if let Some((block, entry)) = self.last_known() {
             block.origins.set_key(entry, block.len(), key);
         }
@@ -127,18 +132,18 @@ impl Matcher {
                 next.is_some_and(|(block, entry)| block.is_prefix(entry, hash, prefix))
             };
             let is_found = is_next(self) || {
-                self.close_at(layout.raw(self.run, self.entry));
+                self.close_segment_at(layout.line_index(self.run, self.entry));
                 self.look_ahead(layout, line) && is_next(self)
             };
             if is_found {
                 self.step(layout);
-                self.matched += 1;
+                self.matched_count += 1;
                 self.scratch.values.push(value);
                 return Ok(());
             }
         }
         match exposition::next_piece(self.dialect, line, true)? {
-            Next::Sample(piece) => self.take(expect, &Piece { value, ..piece }),
+            Next::Sample(piece) => self.record_parsed(expect, &Piece { value, ..piece }),
             Next::End { .. } | Next::NeedMore => Err(ParseError {
                 offset: 0,
                 reason: "expected a sample".to_owned(),

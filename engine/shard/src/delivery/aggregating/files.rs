@@ -1,20 +1,21 @@
 //! Keeps the rules' checkpoints in the folder `aggregation`.
 
 use crate::log::newer::keep_newer;
-use ringscrape_aggregation::{Checkpoints, Damaged, LIST_FILE, is_of_newer_release};
+use ringscrape_aggregation::{Checkpoints, DamagedCheckpoint, LIST_FILE, is_of_newer_release};
 use std::collections::BTreeSet;
 use std::fs::{self, File};
 use std::io::{self, ErrorKind, Write};
 use std::path::{Path, PathBuf};
 use tracing::{error, info, warn};
 
-pub(super) struct Files {
+pub(super) struct CheckpointFiles {
     folder: PathBuf,
-    /// Those that could not be written the last time.
+    /// The numbers of the files whose last write failed, so that a repeated failure is logged only
+    /// once.
     failing: BTreeSet<u64>,
 }
 
-impl Files {
+impl CheckpointFiles {
     pub(super) fn new(storage_path: &Path) -> Self {
         Self {
             folder: storage_path.join("aggregation"),
@@ -34,7 +35,8 @@ impl Files {
         path: &Path,
         write: &dyn Fn(&mut dyn Write) -> io::Result<()>,
     ) -> io::Result<()> {
-        // Not the folders above: if the storage path has vanished, others must notice.
+        // Do not create the parent folders: if the storage path has vanished, other components must
+        // notice.
         match fs::create_dir(&self.folder) {
             Err(error) if error.kind() != ErrorKind::AlreadyExists => return Err(error),
             _ => {}
@@ -48,11 +50,16 @@ impl Files {
     }
 }
 
-impl Checkpoints for Files {
-    fn load(&mut self, rule: &str, file: u64, read: &mut dyn FnMut(&[u8]) -> Result<(), Damaged>) {
+impl Checkpoints for CheckpointFiles {
+    fn load(
+        &mut self,
+        rule: &str,
+        file: u64,
+        read: &mut dyn FnMut(&[u8]) -> Result<(), DamagedCheckpoint>,
+    ) {
         let path = self.path_of(file);
         let loaded = fs::read(&path).and_then(|bytes| match read(&bytes) {
-            Err(Damaged) if is_of_newer_release(&bytes) => {
+            Err(DamagedCheckpoint) if is_of_newer_release(&bytes) => {
                 keep_newer(&path);
                 Err(io::Error::other("it has a newer format"))
             }
@@ -105,7 +112,7 @@ impl Checkpoints for Files {
     }
 }
 
-/// A file that cannot be deleted is found again at the next start.
+/// Deletes a file and ignores errors, because the next start finds the file again.
 fn remove(path: &Path) {
     let _ = fs::remove_file(path);
 }

@@ -1,51 +1,64 @@
-//! Lets the cluster's tasks carry questions and answers between the aggregators of two nodes.
+//! Lets the cluster's tasks carry inquiries and their responses between the aggregators of
+//! different nodes.
 
-use super::Work;
+use super::ThreadMessage;
 use ringscrape_aggregation::Aggregator;
 use std::collections::BTreeSet;
 use std::sync::{Arc, OnceLock, mpsc};
 use tokio::sync::{Notify, oneshot};
 
-/// The way to the aggregator's thread, which is started for the first rule.
+/// A handle for calling the aggregator's thread, which is started when the first rule is
+/// configured.
 #[derive(Clone, Default)]
 pub struct Inquirer {
-    pub(super) thread: Arc<OnceLock<mpsc::Sender<Work>>>,
-    pub(super) has_question: Arc<Notify>,
+    pub(super) thread: Arc<OnceLock<mpsc::Sender<ThreadMessage>>>,
+    pub(super) has_inquiry: Arc<Notify>,
 }
 
 impl Inquirer {
-    /// Waits until there is a question for the other nodes.
-    pub async fn question(&self) -> Vec<u8> {
+    /// Waits until the aggregator has an inquiry for the other nodes, and returns it.
+    pub async fn inquiry(&self) -> Vec<u8> {
         loop {
-            match self.call(|it| it.question()).await.flatten() {
-                Some(question) => return question,
-                None => self.has_question.notified().await,
+            match self.call(|aggregator| aggregator.inquiry()).await.flatten() {
+                Some(inquiry) => return inquiry,
+                None => self.has_inquiry.notified().await,
             }
         }
     }
 
-    /// The answer to another node's question. It is empty without rules. `found` has the keys of
-    /// those of its targets that this node has discovered.
-    pub async fn answer(&self, question: Vec<u8>, found: BTreeSet<u64>) -> Vec<u8> {
-        let answer = self.call(move |it| {
-            it.answer(
-                &question,
-                &|key| found.contains(&key),
+    /// Returns the response to another node's inquiry, which is empty if this node has no rules.
+    /// `discovered` has the keys of the requested targets that this node has discovered.
+    pub async fn respond(&self, inquiry: Vec<u8>, discovered: BTreeSet<u64>) -> Vec<u8> {
+        let response = self.call(move |aggregator| {
+            aggregator.respond(
+                &inquiry,
+                &|key| discovered.contains(&key),
                 crate::clock::now_ms(),
             )
         });
-        answer.await.unwrap_or_default()
+        response.await.unwrap_or_default()
     }
 
-    /// See `Aggregator::hear`.
-    pub async fn hear(&self, question: Vec<u8>, answers: Vec<Vec<u8>>, silent: Vec<String>) {
-        self.call(move |it| it.hear(&question, &answers, &silent, crate::clock::now_ms()))
-            .await;
+    /// Passes the peers' responses to an inquiry to the aggregator. `silent` names the peers that
+    /// did not respond.
+    pub async fn receive_responses(
+        &self,
+        inquiry: Vec<u8>,
+        responses: Vec<Vec<u8>>,
+        silent: Vec<String>,
+    ) {
+        self.call(move |aggregator| {
+            aggregator.receive_responses(&inquiry, &responses, &silent, crate::clock::now_ms())
+        })
+        .await;
     }
 
-    /// See `Aggregator::owes_inputs`.
-    pub async fn owes_inputs(&self) -> bool {
-        self.call(|it| it.owes_inputs(crate::clock::now_ms())).await == Some(true)
+    /// Whether a promised snapshot is still on its way to or from this node, so that the node
+    /// should not stop yet.
+    pub async fn has_open_promises(&self) -> bool {
+        self.call(|aggregator| aggregator.has_open_promises(crate::clock::now_ms()))
+            .await
+            == Some(true)
     }
 
     pub(super) async fn call<T: Send + 'static>(
@@ -53,7 +66,8 @@ impl Inquirer {
         action: impl FnOnce(&mut Aggregator) -> T + Send + 'static,
     ) -> Option<T> {
         let (sender, result) = oneshot::channel();
-        let work = Work::Call(Box::new(|it| drop(sender.send(action(it)))));
+        let work =
+            ThreadMessage::Call(Box::new(|aggregator| drop(sender.send(action(aggregator)))));
         self.thread.get()?.send(work).ok()?;
         result.await.ok()
     }

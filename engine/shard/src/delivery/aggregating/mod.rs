@@ -1,4 +1,4 @@
-//! Connects the aggregator to the process: each shard feeds it from its log (`feed`), and it runs
+//! Connects the aggregator to the process: each shard feeds it from its WAL (`feed`), and it runs
 //! on a thread of its own (`thread`), so that neither many groups nor a slow disk delay a scrape.
 
 mod feed;
@@ -6,25 +6,26 @@ mod files;
 mod inquirer;
 mod thread;
 
-pub use feed::{Feed, Scraping};
+pub use feed::{AggregatorFeed, ScrapeStatus};
 pub use inquirer::Inquirer;
 pub use ringscrape_aggregation::{
-    Node, Rule, RuleFigures, Takeovers, keys_in_question, passed_on, question_pause_ms,
+    Node, Rule, RuleStats, Takeovers, forwarded_handover, inquired_keys, inquiry_pause_ms,
 };
-pub use thread::{Aggregation, catch_up, earlier_rules};
+pub use thread::{Aggregation, catch_up, load_previous_rules};
 
 use crate::clock;
 use crate::delivery::Delivery;
 use futures_util::future::BoxFuture;
-use ringscrape_aggregation::{Aggregator, Input, Intake, Reply, Settings};
+use ringscrape_aggregation::{Aggregator, AggregatorMessage, Intake, Reply, Settings};
 use ringscrape_wal::log::ShardLog;
 use std::sync::{Arc, mpsc};
 
 /// How long a stop waits for the last results.
-const STOP_MS_MAX: u64 = 10_000;
+const STOP_TIMEOUT_MS: u64 = 10_000;
 
-/// The value of `node_label` without a cluster. A DaemonSet's pods get new host names at each
-/// rollout, so `NODE_NAME` goes first.
+/// The node name in results' `node_label` when there is no cluster. The environment variable
+/// `NODE_NAME` is preferred to the host name, because a DaemonSet's pods get new host names at each
+/// rollout.
 pub fn name_without_cluster() -> String {
     let named = std::env::var("NODE_NAME")
         .ok()
@@ -43,45 +44,46 @@ pub fn host_name() -> String {
 
 /// A message for a shard about aggregation.
 #[derive(Debug)]
-pub struct Message(Content);
+pub struct Message(MessageKind);
 
-/// Passes a message to one shard. If that has stopped, the next run logs the results.
-pub trait Recipient: Send + Sync {
-    /// Waits for room in the mailbox.
+/// Delivers messages to one shard. If the shard has stopped, they are dropped, and the next run
+/// appends the results from the checkpoint.
+pub trait ShardMailbox: Send + Sync {
+    /// Sends a message, waiting for space in the shard's mailbox.
     fn send(&self, message: Message) -> BoxFuture<'_, ()>;
-    /// The same, for a thread without a runtime.
+    /// Like `send`, but blocks, for a thread without an async runtime.
     fn blocking_send(&self, message: Message);
 }
 
 #[derive(Debug)]
-enum Content {
-    /// With the way to the aggregator, once there has been a rule.
-    Settings(Arc<Settings>, Option<mpsc::Sender<Work>>),
+enum MessageKind {
+    /// New settings, and the channel to the aggregator's thread if that has been started.
+    Settings(Arc<Settings>, Option<mpsc::Sender<ThreadMessage>>),
     Reply(Reply),
     /// The aggregator has panicked, with this text.
     Failed(String),
 }
 
 /// A message for the aggregator's thread.
-enum Work {
-    Input(Input),
+enum ThreadMessage {
+    Input(AggregatorMessage),
     Call(Box<dyn FnOnce(&mut Aggregator) + Send>),
     /// These shards have replaced all others.
-    Shards(Vec<Arc<dyn Recipient>>),
+    Shards(Vec<Arc<dyn ShardMailbox>>),
 }
 
-/// One shard's end of the aggregator's messages.
-pub(crate) struct Aggregating {
-    feed: Feed,
-    aggregator: Option<mpsc::Sender<Work>>,
+/// One shard's connection to the aggregator's thread.
+pub(crate) struct AggregatorLink {
+    feed: AggregatorFeed,
+    aggregator: Option<mpsc::Sender<ThreadMessage>>,
     stopped_ms: Option<u64>,
     failure: Option<String>,
 }
 
-impl Aggregating {
+impl AggregatorLink {
     pub(crate) fn new(delivery: &Delivery) -> Self {
         Self {
-            feed: Feed::new(delivery),
+            feed: AggregatorFeed::new(delivery),
             aggregator: None,
             stopped_ms: None,
             failure: None,
@@ -89,8 +91,8 @@ impl Aggregating {
     }
 
     /// Whether a stop must wait for the last results.
-    pub(crate) fn is_ending(&self) -> bool {
-        let is_in_time = |at_ms| clock::monotonic_ms() < at_ms + STOP_MS_MAX;
+    pub(crate) fn awaits_last_results(&self) -> bool {
+        let is_in_time = |at_ms| clock::monotonic_ms() < at_ms + STOP_TIMEOUT_MS;
         self.failure.is_none()
             && self.feed.awaits_results()
             && self.stopped_ms.is_some_and(is_in_time)
@@ -104,45 +106,52 @@ impl Aggregating {
         &mut self,
         Message(content): Message,
         intake: &mut Intake,
-        log: &mut ShardLog,
+        wal: &mut ShardLog,
     ) {
         match content {
-            Content::Settings(settings, aggregator) => {
-                self.feed.configure(settings, intake, log);
+            MessageKind::Settings(settings, aggregator) => {
+                self.feed.configure(settings, intake, wal);
                 self.aggregator = aggregator;
             }
-            Content::Reply(reply) => self.feed.take(reply, intake, log, clock::now_ms()),
-            Content::Failed(text) => self.failure = Some(format!("aggregation has failed: {text}")),
+            MessageKind::Reply(reply) => {
+                self.feed.handle_reply(reply, intake, wal, clock::now_ms())
+            }
+            MessageKind::Failed(text) => {
+                self.failure = Some(format!("aggregation has failed: {text}"))
+            }
         }
     }
 
+    /// Checks that the aggregator is still running.
+    ///
     /// # Errors
-    /// The aggregator has failed. The shard must end, and so end the process, because the inputs
-    /// would be sent neither raw nor as results. The next process reads them again.
+    /// The aggregator has failed. The shard must then stop, and with it the process, because the
+    /// inputs would be sent neither raw nor as results. The next process reads them again.
     pub(crate) fn check(&self) -> Result<(), String> {
         self.failure.clone().map_or(Ok(()), Err)
     }
 
-    /// Call it after the last scrape.
+    /// Starts the shutdown of aggregation in this shard. Call it after the last scrape.
     pub(crate) fn stop(&mut self) {
         self.stopped_ms.get_or_insert(clock::monotonic_ms());
         self.feed.stop();
     }
 
-    /// Sends the aggregator what is due. Returns the latest monotonic time for the next call.
+    /// Sends the messages that are due to the aggregator. Returns the monotonic time by which it
+    /// must be called again.
     pub(crate) fn advance(
         &mut self,
-        scrapes: &dyn Scraping,
+        scrapes: &dyn ScrapeStatus,
         delivery: &Delivery,
-        log: &ShardLog,
+        wal: &ShardLog,
     ) -> u64 {
         let Some(aggregator) = &self.aggregator else {
             return u64::MAX;
         };
         // Ignore the error: a thread that could not be started has been reported.
-        let send = |input| drop(aggregator.send(Work::Input(input)));
+        let send = |input| drop(aggregator.send(ThreadMessage::Input(input)));
         let now_ms = clock::now_ms();
-        let due_ms = self.feed.poll((delivery, scrapes), log, send, now_ms);
+        let due_ms = self.feed.poll((delivery, scrapes), wal, send, now_ms);
         clock::monotonic_ms().saturating_add(due_ms.saturating_sub(now_ms).max(0).unsigned_abs())
     }
 }

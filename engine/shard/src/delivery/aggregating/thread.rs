@@ -1,40 +1,43 @@
-//! Runs the aggregator's thread for the control loop, and tells it and the shards of changes.
+//! Starts the aggregator's thread on behalf of the control loop, and sends changes of settings to
+//! that thread and to the shards.
 
-use super::files::Files;
-use super::{Content, Inquirer, Message, Recipient, Work};
+use super::files::CheckpointFiles;
+use super::{Inquirer, Message, MessageKind, ShardMailbox, ThreadMessage};
 use crate::clock;
 use crate::executor::panic_text;
 use ringscrape_aggregation::{
-    Aggregator, Checkpoints, Earlier, Input, JobHashes, Node, Rule, Rules, Takeovers,
+    Aggregator, AggregatorMessage, Checkpoints, JobHashes, Node, PreviousRules, Rule, Rules,
+    Takeovers,
 };
 use ringscrape_assignment::shard_of;
-use ringscrape_config::{Endpoint, ScrapeConfig, read_aggregation_rule, settings_hash};
+use ringscrape_config::{EndpointConfig, ScrapeConfig, read_aggregation_rule, settings_hash};
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, mpsc};
 use tokio::sync::{Notify, oneshot};
 use tracing::error;
 
-/// The aggregation rules of a process.
+/// The control loop's handle for the aggregation rules of the process.
 pub struct Aggregation {
     storage_path: PathBuf,
     is_clustered: bool,
     started_ms: i64,
-    shards: Vec<Arc<dyn Recipient>>,
+    shards: Vec<Arc<dyn ShardMailbox>>,
     rules: Rules,
     takeovers: Option<Takeovers>,
     inquirer: Inquirer,
 }
 
 impl Aggregation {
-    /// No rules yet. Blocks on the disk.
-    pub fn new(storage_path: &Path, node: Node, shards: Vec<Arc<dyn Recipient>>) -> Self {
+    /// Starts without configured rules. Blocks while it reads the previous run's list of rules from
+    /// disk.
+    pub fn new(storage_path: &Path, node: Node, shards: Vec<Arc<dyn ShardMailbox>>) -> Self {
         Self {
             storage_path: storage_path.to_owned(),
             is_clustered: node.is_clustered,
             started_ms: clock::now_ms(),
             shards,
-            rules: Rules::new(node, earlier_rules(storage_path)),
+            rules: Rules::new(node, load_previous_rules(storage_path)),
             takeovers: None,
             inquirer: Inquirer::default(),
         }
@@ -44,11 +47,13 @@ impl Aggregation {
     /// shards get the endpoints or the jobs' targets.
     pub async fn apply(
         &mut self,
-        endpoints: &[Arc<Endpoint>],
+        endpoints: &[Arc<EndpointConfig>],
         jobs: &[Arc<ScrapeConfig>],
         now_ms: i64,
     ) {
-        let mut shapings = endpoints.iter().filter_map(|one| one.shaping());
+        let mut shapings = endpoints
+            .iter()
+            .filter_map(|endpoint| endpoint.shaping.as_ref());
         let has_rules = shapings.any(|shaping| !shaping.rules.is_empty());
         let mut hashes = JobHashes::default();
         for job in jobs.iter().filter(|_| has_rules) {
@@ -63,43 +68,55 @@ impl Aggregation {
         }
         let settings = self.rules.settings().clone();
         if settings.all_rules().next().is_some() && self.inquirer.thread.get().is_none() {
-            let process = (self.is_clustered, self.started_ms);
+            let is_clustered = self.is_clustered;
             let Inquirer {
                 thread,
-                has_question,
+                has_inquiry,
             } = self.inquirer.clone();
-            thread.get_or_init(|| start(&self.storage_path, process, &self.shards, has_question).0);
+            thread.get_or_init(|| {
+                start(
+                    &self.storage_path,
+                    is_clustered,
+                    self.started_ms,
+                    &self.shards,
+                    has_inquiry,
+                )
+                .0
+            });
             self.takeovers = None;
         } else if settings.generation == 1 {
-            Files::new(&self.storage_path).keep_only(&[]);
+            CheckpointFiles::new(&self.storage_path).keep_only(&[]);
         }
-        self.send(Input::Settings(settings.clone()));
+        self.send(AggregatorMessage::Settings(settings.clone()));
         for shard in &self.shards {
             shard.send(self.settings()).await;
         }
     }
 
-    /// Passes on what the cluster knows, if that is news. Call it before the shards get the targets
-    /// that follow from it.
+    /// Sends the cluster's information about crashes and restarts to the aggregator, if it has
+    /// changed. Call it before the shards get the resulting target assignments.
     pub fn set_takeovers(&mut self, takeovers: impl FnOnce() -> Takeovers) {
         let takeovers = self.inquirer.thread.get().map(|_| takeovers());
-        if let Some(takeovers) = takeovers.filter(|own| self.takeovers.as_ref() != Some(own)) {
-            self.send(Input::Takeovers(takeovers.clone()));
+        if let Some(takeovers) =
+            takeovers.filter(|takeovers| self.takeovers.as_ref() != Some(takeovers))
+        {
+            self.send(AggregatorMessage::Takeovers(takeovers.clone()));
             self.takeovers = Some(takeovers);
         }
     }
 
-    /// See `Aggregator::expect_new_shards`.
+    /// Prepares the rules for a change of the shard count, and returns whether they are ready; see
+    /// `Aggregator::expect_new_shards`.
     pub async fn expect_new_shards(&self) -> bool {
         self.inquirer.call(Aggregator::expect_new_shards).await != Some(false)
     }
 
-    /// Goes on with these shards, once all earlier ones have stopped. Each must have got `settings`
-    /// before its first scrape, and gets its endpoints afterwards.
-    pub fn replace_shards(&mut self, shards: Vec<Arc<dyn Recipient>>) {
+    /// Switches to these shards, once all previous ones have stopped. Each new shard must receive
+    /// the message from `settings` before its first scrape, and its endpoints afterwards.
+    pub fn replace_shards(&mut self, shards: Vec<Arc<dyn ShardMailbox>>) {
         if let Some(aggregator) = self.inquirer.thread.get() {
             // Ignore the error: a thread that could not be started has been reported.
-            let _ = aggregator.send(Work::Shards(shards.clone()));
+            let _ = aggregator.send(ThreadMessage::Shards(shards.clone()));
         }
         self.shards = shards;
     }
@@ -107,16 +124,20 @@ impl Aggregation {
     /// The message that gives a shard the present rules.
     pub fn settings(&self) -> Message {
         let aggregator = self.inquirer.thread.get().cloned();
-        Message(Content::Settings(self.rules.settings().clone(), aggregator))
+        Message(MessageKind::Settings(
+            self.rules.settings().clone(),
+            aggregator,
+        ))
     }
 
-    /// For the questions between nodes.
+    /// A handle through which the cluster's tasks exchange inquiries with the aggregator.
     pub fn inquirer(&self) -> Inquirer {
         self.inquirer.clone()
     }
 
-    /// See `Rules::keys`.
-    pub fn keys(&self) -> (Vec<u64>, Vec<u64>) {
+    /// The target keys of this node's results, and those of its staleness markers for other nodes'
+    /// results.
+    pub fn result_keys(&self) -> (Vec<u64>, Vec<u64>) {
         self.rules.keys()
     }
 
@@ -125,73 +146,85 @@ impl Aggregation {
         &self.rules.settings().rules
     }
 
-    fn send(&self, input: Input) {
+    fn send(&self, input: AggregatorMessage) {
         if let Some(aggregator) = self.inquirer.thread.get() {
             // Ignore the error: a thread that could not be started has been reported.
-            let _ = aggregator.send(Work::Input(input));
+            let _ = aggregator.send(ThreadMessage::Input(input));
         }
     }
 }
 
 /// The rules of the last process that has used a storage directory. Blocks on the disk.
-pub fn earlier_rules(storage_path: &Path) -> Earlier {
-    Earlier::load(&mut Files::new(storage_path), read_aggregation_rule)
+pub fn load_previous_rules(storage_path: &Path) -> PreviousRules {
+    PreviousRules::load(
+        &mut CheckpointFiles::new(storage_path),
+        read_aggregation_rule,
+    )
 }
 
-/// Runs `Earlier::catching_up` on shards without targets, until they have all results. Returns
-/// false if the thread has failed.
+/// Runs the previous run's rules to the end of the WALs, on shards without targets; see
+/// `PreviousRules::catch_up_settings`. Returns once the shards have been sent all results, or false
+/// if the thread has failed.
 pub async fn catch_up(
     storage_path: &Path,
-    earlier: Earlier,
+    earlier: PreviousRules,
     flushes: bool,
-    shards: &[Arc<dyn Recipient>],
+    shards: &[Arc<dyn ShardMailbox>],
 ) -> bool {
     let (aggregator, idle) = start(
         storage_path,
-        (earlier.is_clustered, clock::now_ms()),
+        earlier.is_clustered,
+        clock::now_ms(),
         shards,
         Arc::default(),
     );
-    let settings = Arc::new(earlier.catching_up(flushes));
+    let settings = Arc::new(earlier.catch_up_settings(flushes));
     // Ignore the error: a thread that could not be started has been reported.
-    let _ = aggregator.send(Work::Input(Input::Settings(settings.clone())));
+    let _ = aggregator.send(ThreadMessage::Input(AggregatorMessage::Settings(
+        settings.clone(),
+    )));
     for shard in shards {
-        let content = Content::Settings(settings.clone(), Some(aggregator.clone()));
+        let content = MessageKind::Settings(settings.clone(), Some(aggregator.clone()));
         shard.send(Message(content)).await;
     }
     idle.await.is_ok()
 }
 
-/// Starts the thread, which ends when all senders are dropped. The second channel tells when no
-/// rule is left.
+/// Starts the aggregator's thread, which ends when all senders are dropped. The returned receiver
+/// fires once no rule is left.
 fn start(
     storage_path: &Path,
-    (is_clustered, started_ms): (bool, i64),
-    shards: &[Arc<dyn Recipient>],
-    has_question: Arc<Notify>,
-) -> (mpsc::Sender<Work>, oneshot::Receiver<()>) {
-    let ((sender, inputs), (busy, idle)) = (mpsc::channel(), oneshot::channel());
-    let (mut shards, mut files) = (shards.to_vec(), Files::new(storage_path));
-    let mut aggregator = Aggregator::new((shards.len(), shard_of), is_clustered, started_ms);
-    let work = move |shards: &mut Vec<Arc<dyn Recipient>>| {
+    is_clustered: bool,
+    started_ms: i64,
+    shards: &[Arc<dyn ShardMailbox>],
+    has_inquiry: Arc<Notify>,
+) -> (mpsc::Sender<ThreadMessage>, oneshot::Receiver<()>) {
+    let (sender, inputs) = mpsc::channel();
+    let (busy, idle) = oneshot::channel();
+    let mut shards = shards.to_vec();
+    let mut files = CheckpointFiles::new(storage_path);
+    let mut aggregator = Aggregator::new(shards.len(), shard_of, is_clustered, started_ms);
+    let work = move |shards: &mut Vec<Arc<dyn ShardMailbox>>| {
         let mut busy = Some(busy);
         for work in inputs {
             let replies = match work {
-                Work::Input(input) => aggregator.take(input, &mut files, clock::now_ms()),
-                Work::Shards(new) => {
+                ThreadMessage::Input(input) => {
+                    aggregator.handle(input, &mut files, clock::now_ms())
+                }
+                ThreadMessage::Shards(new) => {
                     *shards = new;
                     aggregator.replace_shards(shards.len())
                 }
-                Work::Call(call) => {
+                ThreadMessage::Call(call) => {
                     call(&mut aggregator);
                     continue;
                 }
             };
             for (shard, reply) in replies {
-                shards[shard].blocking_send(Message(Content::Reply(reply)));
+                shards[shard].blocking_send(Message(MessageKind::Reply(reply)));
             }
-            if aggregator.has_question() {
-                has_question.notify_one();
+            if aggregator.has_inquiry() {
+                has_inquiry.notify_one();
             }
             if let Some(busy) = busy.take_if(|_| aggregator.is_idle()) {
                 let _nobody_waits = busy.send(());
@@ -201,7 +234,7 @@ fn start(
     let run = move || {
         if let Err(panic) = catch_unwind(AssertUnwindSafe(|| work(&mut shards))) {
             for shard in &shards {
-                shard.blocking_send(Message(Content::Failed(panic_text(&*panic))));
+                shard.blocking_send(Message(MessageKind::Failed(panic_text(&*panic))));
             }
         }
     };
@@ -217,7 +250,7 @@ mod tests {
     use super::*;
     use futures_util::future::BoxFuture;
 
-    impl Recipient for mpsc::Sender<Message> {
+    impl ShardMailbox for mpsc::Sender<Message> {
         fn send(&self, message: Message) -> BoxFuture<'_, ()> {
             Box::pin(async { self.blocking_send(message) })
         }
@@ -230,15 +263,10 @@ mod tests {
     #[test]
     fn the_shards_are_told_of_a_panic() {
         let (shard, messages) = mpsc::channel::<Message>();
-        let (thread, _) = start(
-            Path::new(""),
-            (false, 0),
-            &[Arc::new(shard)],
-            Arc::default(),
-        );
-        let work = Work::Call(Box::new(|_| panic!("on purpose")));
+        let (thread, _) = start(Path::new(""), false, 0, &[Arc::new(shard)], Arc::default());
+        let work = ThreadMessage::Call(Box::new(|_| panic!("on purpose")));
         thread.send(work).unwrap();
         let Message(content) = messages.recv().unwrap();
-        assert!(matches!(content, Content::Failed(text) if text == "BUG: on purpose"));
+        assert!(matches!(content, MessageKind::Failed(text) if text == "BUG: on purpose"));
     }
 }

@@ -1,31 +1,32 @@
-//! Sums the shards' figures of routing for the metrics and for `/api/v1/routing`.
+//! Sums the shards' routing stats for the metrics and for `/api/v1/routing`.
 
-use ringscrape_config::Endpoint;
+use ringscrape_config::EndpointConfig;
 use ringscrape_model::routing::split_member;
 use ringscrape_remote_write::internal::{
-    Books, Dropped, Order, RoutingStats, TenantStats, Unroutable,
+    Dropped, RoutingStats, SampleAccounts, SendOrder, TenantStats, Unroutable,
 };
 use serde::Serialize;
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-/// How many late tenants are named. While the receiver is down, all are late.
-const LATE_MAX: usize = 20;
+/// The most lagging tenants that are listed. A limit is needed because all tenants lag while the
+/// receiver is down.
+const LATE_TENANTS_MAX: usize = 20;
 
 /// The state of one shard's queue for an endpoint.
 #[derive(Debug, Clone)]
-pub struct Figures {
-    pub(crate) endpoint: Arc<Endpoint>,
+pub struct RoutedQueueStats {
+    pub(crate) endpoint: Arc<EndpointConfig>,
     pub(crate) stats: RoutingStats,
-    pub(crate) books: Books,
-    /// The requests after which the shard had to wait for `rate_limit`.
+    pub(crate) books: SampleAccounts,
+    /// The number of requests after which the shard had to wait for `rate_limit`.
     pub(crate) limit_reached: u64,
 }
 
-impl Figures {
-    /// The figures of a queue that has nothing to show but its books.
-    pub fn of_books(endpoint: Arc<Endpoint>, books: Books) -> Self {
+impl RoutedQueueStats {
+    /// Stats that contain only the sample counts in `books`.
+    pub fn of_books(endpoint: Arc<EndpointConfig>, books: SampleAccounts) -> Self {
         Self {
             endpoint,
             stats: RoutingStats::default(),
@@ -34,11 +35,13 @@ impl Figures {
         }
     }
 
-    /// Keeps only the counters, for a log that is sent. Its backlog is then no longer an estimate.
+    /// Clears the gauges and keeps the counters, for a queue that has ended. Pending samples are
+    /// taken out of the total, which is then no longer an estimate.
     pub fn close(&mut self) {
-        self.books.logged = self.books.settled() + self.books.difference();
+        self.books.logged = self.books.settled() + self.books.unaccounted();
         self.books.pending = 0;
-        (self.stats.order, self.stats.tenants) = (None, 0);
+        self.stats.order = None;
+        self.stats.tenants = 0;
         self.stats.late_tenants.clear();
     }
 
@@ -55,30 +58,32 @@ impl Figures {
 
     /// The endpoint's identity, and the names of its protocol and compression, if it takes OTLP.
     pub fn otlp(&self) -> Option<(&str, [&'static str; 2])> {
-        let otlp = self.endpoint.otlp()?;
+        let otlp = self.endpoint.otlp?;
         Some((
             &self.endpoint.identity,
             [otlp.transport.name(), otlp.encoding.name()],
         ))
     }
 
-    /// The endpoint's identity and books, and how many samples were resent with proof.
-    pub fn books(&self) -> (&str, Books, u64) {
+    /// The endpoint's identity, its sample counts by outcome, and the number of resent samples that
+    /// the receiver has named as duplicates.
+    pub fn books(&self) -> (&str, SampleAccounts, u64) {
         (
             &self.endpoint.identity,
             self.books,
-            self.stats.tally.resent_with_proof,
+            self.stats.accounting.confirmed_duplicates,
         )
     }
 }
 
-/// An endpoint in the whole process. Each optional field is set if its key is.
+/// An endpoint's routing stats, summed over all shards. Each optional field is set if the endpoint
+/// has the corresponding setting.
 #[derive(Debug, Serialize)]
 #[serde(rename_all = "camelCase")]
 #[allow(missing_docs)]
 pub struct Summary {
     pub name: String,
-    /// Without credentials.
+    /// The URL without credentials.
     pub url: String,
     pub spread: Option<SpreadSummary>,
     pub tenants: Option<TenantsSummary>,
@@ -101,7 +106,7 @@ pub struct OtlpSummary {
     pub sent_as_plain: u64,
 }
 
-/// The entry of which the endpoint is one URL.
+/// The `remote_write` entry with several `urls` that the endpoint belongs to.
 #[derive(Debug, Serialize)]
 pub struct SpreadSummary {
     name: String,
@@ -113,11 +118,11 @@ pub struct SpreadSummary {
 #[derive(Debug, Serialize)]
 #[serde(rename_all = "camelCase")]
 pub struct TenantsSummary {
-    /// Those that have had samples lately.
+    /// The number of tenants that have had samples recently.
     pub count: usize,
-    /// Those that fail, hang or are behind.
+    /// The number of tenants whose requests fail, hang or lag.
     pub late_count: usize,
-    /// The ones of these with the greatest lag.
+    /// The late tenants with the greatest lag.
     pub late: Vec<LateTenant>,
     /// The samples without a usable tenant, by cause.
     pub dropped: BTreeMap<&'static str, u64>,
@@ -127,7 +132,7 @@ pub struct TenantsSummary {
 #[derive(Debug, Serialize)]
 #[serde(rename_all = "camelCase")]
 pub struct LateTenant {
-    /// As in the header.
+    /// The tenant's id, as sent in the request header.
     pub id: String,
     /// The age of its oldest unacknowledged sample.
     pub lag_ms: u64,
@@ -136,7 +141,7 @@ pub struct LateTenant {
     text: String,
 }
 
-/// `rate_limit`, and after how many requests a shard had to wait for it.
+/// The configured `rate_limit`, and the number of requests after which a shard had to wait for it.
 #[derive(Debug, Serialize)]
 #[serde(rename_all = "camelCase")]
 #[allow(missing_docs)]
@@ -157,13 +162,14 @@ pub struct OrderSummary {
     pub shards_waiting: usize,
 }
 
-/// The endpoints of all shards that have any of these figures, sorted by name.
-pub fn summarize(shards: &[Vec<Figures>]) -> Vec<Summary> {
-    let mut by_identity = BTreeMap::<&str, Vec<&Figures>>::new();
-    let has_any = |one: &&Figures| {
-        *one.endpoint.routing() != Default::default()
-            || one.stats.deduplicated > 0
-            || one.endpoint.otlp().is_some()
+/// Summarizes each endpoint that has routing settings, uses OTLP or has had samples deduplicated.
+/// The result is sorted by name.
+pub fn summarize(shards: &[Vec<RoutedQueueStats>]) -> Vec<Summary> {
+    let mut by_identity = BTreeMap::<&str, Vec<&RoutedQueueStats>>::new();
+    let has_any = |stats: &&RoutedQueueStats| {
+        stats.endpoint.routing != Default::default()
+            || stats.stats.deduplicated > 0
+            || stats.endpoint.otlp.is_some()
     };
     for part in shards.iter().flatten().filter(has_any) {
         let parts = by_identity.entry(&part.endpoint.identity).or_default();
@@ -172,9 +178,15 @@ pub fn summarize(shards: &[Vec<Figures>]) -> Vec<Summary> {
     by_identity.values().map(|parts| summary(parts)).collect()
 }
 
-fn summary(parts: &[&Figures]) -> Summary {
-    let (endpoint, routing) = (&parts[0].endpoint, parts[0].endpoint.routing());
-    let shards = |order| (parts.iter().filter(|part| part.stats.order == Some(order))).count();
+fn summary(parts: &[&RoutedQueueStats]) -> Summary {
+    let endpoint = &parts[0].endpoint;
+    let routing = &parts[0].endpoint.routing;
+    let shards = |order| {
+        parts
+            .iter()
+            .filter(|part| part.stats.order == Some(order))
+            .count()
+    };
     Summary {
         name: endpoint.identity.clone(),
         url: endpoint.display_url(),
@@ -187,7 +199,7 @@ fn summary(parts: &[&Figures]) -> Summary {
             copies: spread.copies,
         }),
         deduplicated: parts.iter().map(|part| part.stats.deduplicated).sum(),
-        otlp: endpoint.otlp().map(|otlp| OtlpSummary {
+        otlp: endpoint.otlp.map(|otlp| OtlpSummary {
             protocol: otlp.transport.name(),
             compression: otlp.encoding.name(),
             sent_as_plain: parts.iter().map(|part| part.stats.sent_as_plain).sum(),
@@ -200,29 +212,35 @@ fn summary(parts: &[&Figures]) -> Summary {
         }),
         fresh_first: routing.fresh_first_window_ms.map(|window_ms| OrderSummary {
             window_ms,
-            shards_ahead: shards(Order::FreshFirst),
-            shards_waiting: shards(Order::WindowTooSmall),
+            shards_ahead: shards(SendOrder::FreshFirst),
+            shards_waiting: shards(SendOrder::WindowTooSmall),
         }),
     }
 }
 
-fn tenants(parts: &[&Figures]) -> TenantsSummary {
+fn tenants(parts: &[&RoutedQueueStats]) -> TenantsSummary {
     let stats = || parts.iter().map(|part| &part.stats);
-    let mut late: Vec<&TenantStats> = stats().flat_map(|one| &one.late_tenants).collect();
-    late.sort_by_key(|one| (&one.id, Reverse(one.lag_ms)));
-    late.dedup_by_key(|one| &one.id);
-    late.sort_by_key(|one| Reverse(one.lag_ms));
-    let view = |one: &&TenantStats| LateTenant {
-        id: one.id.clone(),
-        lag_ms: one.lag_ms,
-        status: one.answer.as_ref().map(|answer| answer.status),
-        text: (one.answer.iter().map(|answer| &*answer.text)).collect(),
+    let mut late: Vec<&TenantStats> = stats().flat_map(|stats| &stats.late_tenants).collect();
+    late.sort_by_key(|stats| (&stats.id, Reverse(stats.lag_ms)));
+    late.dedup_by_key(|stats| &stats.id);
+    late.sort_by_key(|stats| Reverse(stats.lag_ms));
+    let view = |stats: &&TenantStats| LateTenant {
+        id: stats.id.clone(),
+        lag_ms: stats.lag_ms,
+        status: stats.response.as_ref().map(|response| response.status),
+        text: stats
+            .response
+            .iter()
+            .map(|response| &*response.text)
+            .collect(),
     };
-    let dropped = |cause: Unroutable| stats().map(|one| one.unroutable[cause as usize]).sum();
+    let dropped = |cause: Unroutable| stats().map(|stats| stats.unroutable[cause as usize]).sum();
     TenantsSummary {
-        count: stats().map(|one| one.tenants).max().unwrap_or(0),
+        count: stats().map(|stats| stats.tenants).max().unwrap_or(0),
         late_count: late.len(),
-        late: late.iter().take(LATE_MAX).map(view).collect(),
-        dropped: (Unroutable::ALL.map(|cause| (cause.name(), dropped(cause)))).into(),
+        late: late.iter().take(LATE_TENANTS_MAX).map(view).collect(),
+        dropped: Unroutable::ALL
+            .map(|cause| (cause.name(), dropped(cause)))
+            .into(),
     }
 }

@@ -1,9 +1,9 @@
 //! Deletes segments that are acknowledged or exceed a size or age limit, and saves the cursors.
 
-use super::Shared;
+use super::DriverState;
 use crate::log::disk::{Disk, Failed};
-use crate::log::lacking::Lacking;
-use crate::log::{SyncPolicy, note_orphan};
+use crate::log::unacknowledged::UnacknowledgedCursors;
+use crate::log::{SyncPolicy, record_orphan};
 use ringscrape_remote_write::internal::is_unsent;
 use ringscrape_wal::caps::{Cap, CapAlarm};
 use ringscrape_wal::cursor::Part;
@@ -18,42 +18,44 @@ use std::rc::Rc;
 use tracing::{error, info, warn};
 
 /// A failure that repeats every second is logged once per this many repetitions.
-const FAILURES_PER_LINE: u64 = 60;
+const FAILURES_PER_MESSAGE: u64 = 60;
 /// The maximum number of segments whose samples are counted per endpoint in one round of
 /// housekeeping.
 const COUNTS_PER_TURN_MAX: usize = 16;
 
-/// How far a save of the cursors must go.
+/// Whether the cursors must only be written, or also synced.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum CursorSave {
     Write,
     WriteAndSync,
 }
 
-impl<D: Disk> Shared<D> {
+impl<D: Disk> DriverState<D> {
     /// Runs one round of deleting segments and saving cursors.
     pub(super) async fn housekeep(&self) {
         let now_ms = (self.options.now_ms)();
-        if !self.log.borrow().adopted() {
+        if !self.wal.borrow().adopted() {
             return;
         }
         self.enforce_endpoint_caps(now_ms).await;
         self.count_orphans(now_ms).await;
         let deletions = {
-            let mut log = self.log.borrow_mut();
-            log.cursors_mut()
+            let mut wal = self.wal.borrow_mut();
+            wal.cursors_mut()
                 .expire(now_ms, self.options.cursor_keep_ms);
-            self.resting.borrow_mut().mark(log.cursors_mut(), false);
-            let end = log.end();
-            let mut deletions = match log.cursors().low_water(end) {
-                Some(low_water) if !self.is_restoring.get() => log.release(low_water),
+            self.idle_cursors
+                .borrow_mut()
+                .update_markers(wal.cursors_mut(), false);
+            let end = wal.end();
+            let mut deletions = match wal.cursors().low_water(end) {
+                Some(low_water) if !self.is_restoring.get() => wal.release(low_water),
                 _ => Vec::new(),
             };
-            let alarms = self.cap_alarms.borrow_mut().update(&log.cap_uses(now_ms));
+            let alarms = self.cap_alarms.borrow_mut().update(&wal.cap_uses(now_ms));
             for alarm in alarms {
-                announce(&alarm);
+                log_cap_alarm(&alarm);
             }
-            deletions.extend(log.retention(now_ms));
+            deletions.extend(wal.retention(now_ms));
             deletions
         };
         if !self.is_restoring.get() {
@@ -63,7 +65,7 @@ impl<D: Disk> Shared<D> {
             self.delete(deletion).await;
         }
         if !deletions.is_empty()
-            && !self.watch.is_lost()
+            && !self.file_watch.is_lost()
             && self.options.sync != SyncPolicy::Never
             && let Err(failed) = self.disk.sync_dir(self.dir()).await
         {
@@ -72,11 +74,12 @@ impl<D: Disk> Shared<D> {
         self.save_cursors().await;
     }
 
-    /// Counts the backlogs of removed endpoints, to show them and to know what their end loses.
+    /// Counts the unsent samples of removed endpoints, to show them and to know how many are lost
+    /// when their cursors expire.
     async fn count_orphans(&self, now_ms: i64) {
-        let next = |log: &ShardLog| log.cursors().uncounted_orphan(log.segments(), now_ms);
+        let next = |wal: &ShardLog| wal.cursors().uncounted_orphan(wal.segments(), now_ms);
         for _ in 0..COUNTS_PER_TURN_MAX {
-            let Some(orphan) = next(&self.log.borrow()) else {
+            let Some(orphan) = next(&self.wal.borrow()) else {
                 return;
             };
             let dir = self.options.dir.clone();
@@ -84,7 +87,7 @@ impl<D: Disk> Shared<D> {
             let (Ok(samples), orphan) = self.disk.blocking(count).await else {
                 return;
             };
-            note_orphan(self.log.borrow_mut().cursors_mut(), &orphan, samples);
+            record_orphan(self.wal.borrow_mut().cursors_mut(), &orphan, samples);
         }
     }
 
@@ -92,7 +95,7 @@ impl<D: Disk> Shared<D> {
     /// deleted once no other endpoint needs them.
     async fn enforce_endpoint_caps(&self, now_ms: i64) {
         for _ in 0..COUNTS_PER_TURN_MAX {
-            let Some(asked) = self.log.borrow().uncounted() else {
+            let Some(asked) = self.wal.borrow().uncounted() else {
                 break;
             };
             let dir = self.options.dir.clone();
@@ -104,15 +107,15 @@ impl<D: Disk> Shared<D> {
             // Count an unreadable segment as having no samples, so that no limit deletes it by
             // mistake.
             let samples = samples.unwrap_or_else(|_| vec![0; asked.owners.len()]);
-            self.log.borrow_mut().counted(&asked, &samples);
+            self.wal.borrow_mut().counted(&asked, &samples);
         }
-        let cuts = self.log.borrow_mut().cut(now_ms);
-        // The queues skip the records at once. Counting takes time, and what a queue sent meanwhile
-        // would arrive although it is counted as lost.
+        let cuts = self.wal.borrow_mut().cut(now_ms);
+        // Make the queues skip the records before counting them. Counting takes time, and records
+        // that a queue sent meanwhile would be counted as lost although they arrived.
         let skip = |cut: Cut| {
-            let mut log = self.log.borrow_mut();
-            log.lost(&cut, 0);
-            (log.cursors().parts(&cut.endpoint), cut)
+            let mut wal = self.wal.borrow_mut();
+            wal.lost(&cut, 0);
+            (wal.cursors().parts(&cut.endpoint), cut)
         };
         for (parts, cut) in Vec::from_iter(cuts.into_iter().map(skip)) {
             self.count_cut(cut, parts).await;
@@ -126,13 +129,13 @@ impl<D: Disk> Shared<D> {
             (samples.unwrap_or(cut.samples_max), cut)
         };
         let (samples, cut) = self.disk.blocking(count).await;
-        self.log.borrow_mut().count_skipped(&cut, samples);
+        self.wal.borrow_mut().count_skipped(&cut, samples);
         if samples > 0 {
             warn!(
                 endpoint = &*cut.endpoint,
                 segment = cut.segment,
                 samples,
-                setting = setting(cut.cap),
+                setting = setting_name(cut.cap),
                 "a cap deleted samples that the endpoint had not acknowledged"
             );
         }
@@ -153,17 +156,18 @@ impl<D: Disk> Shared<D> {
         let Some((from, to)) = deletion.lost else {
             return;
         };
-        let (dir, segment) = (self.options.dir.clone(), deletion.segment);
-        let lacking = Lacking::of(
-            self.log.borrow().cursors(),
+        let dir = self.options.dir.clone();
+        let segment = deletion.segment;
+        let unacknowledged = UnacknowledgedCursors::of(
+            self.wal.borrow().cursors(),
             &self.endpoints.borrow(),
             segment,
         );
-        let count = move |storage: &dyn Storage| lacking.count(storage, &dir, from..to);
+        let count = move |storage: &dyn Storage| unacknowledged.count(storage, &dir, from..to);
         let counted = self.disk.blocking(count).await;
         // If the segment cannot be read, count all of its samples as lost.
         let samples = counted.unwrap_or(deletion.samples);
-        self.log.borrow_mut().count_lost(deletion.cause, samples);
+        self.wal.borrow_mut().count_lost(deletion.cause, samples);
         warn!(
             segment,
             samples,
@@ -172,15 +176,16 @@ impl<D: Disk> Shared<D> {
         );
     }
 
-    /// What the cursors need, or `None` if the file is up to date. A power cut takes back their
-    /// unsynced progress, which does no harm while it is through records that are unsynced too.
-    pub(super) fn cursor_save(&self, log: &ShardLog) -> Option<CursorSave> {
-        let cursors = log.cursors();
+    /// How the cursors must be saved, or `None` if the file is up to date. A power cut undoes their
+    /// unsynced progress, which does no harm as long as the records that they have passed are
+    /// unsynced too.
+    pub(super) fn cursor_save(&self, wal: &ShardLog) -> Option<CursorSave> {
+        let cursors = wal.cursors();
         let may_stay_unsynced = matches!(self.options.sync, SyncPolicy::Every(_))
-            && !self.stop.get()
-            && !log.suspended()
+            && !self.is_stopping.get()
+            && !wal.suspended()
             && cursors.has_only_advanced()
-            && self.synced_low_water.get() >= Some(log.synced_end());
+            && self.synced_low_water.get() >= Some(wal.synced_end());
         match may_stay_unsynced {
             true => cursors.is_unwritten().then_some(CursorSave::Write),
             false => cursors.dirty().then_some(CursorSave::WriteAndSync),
@@ -189,17 +194,17 @@ impl<D: Disk> Shared<D> {
 
     pub(super) async fn save_cursors(&self) {
         let (save, low_water, slot) = {
-            let mut log = self.log.borrow_mut();
-            let may_save = log.adopted() && !self.watch.is_lost();
-            let Some(save) = self.cursor_save(&log).filter(|_| may_save) else {
+            let mut wal = self.wal.borrow_mut();
+            let may_save = wal.adopted() && !self.file_watch.is_lost();
+            let Some(save) = self.cursor_save(&wal).filter(|_| may_save) else {
                 return;
             };
-            let low_water = log.cursors().low_water(log.end());
-            (save, low_water, log.cursors_mut().encode())
+            let low_water = wal.cursors().low_water(wal.end());
+            (save, low_water, wal.cursors_mut().encode())
         };
         let Some(slot) = slot else {
-            let failures = self.log.borrow_mut().cursors_mut().save_failed();
-            if failures % FAILURES_PER_LINE == 1 {
+            let failures = self.wal.borrow_mut().cursors_mut().save_failed();
+            if failures % FAILURES_PER_MESSAGE == 1 {
                 error!(
                     dir = %self.dir().display(),
                     "too many endpoints for the cursor file: progress is not saved, so samples \
@@ -218,7 +223,8 @@ impl<D: Disk> Shared<D> {
                     let file = Rc::new(self.disk.open_or_create(&path).await?);
                     if self.options.sync != SyncPolicy::Never {
                         self.disk.sync_dir(self.dir()).await?;
-                        // A killed run may have left the slot unsynced that this one falls back on.
+                        // The cursor file has alternating slots. A killed run may not have synced
+                        // the slot that this run would fall back on after a torn write.
                         self.disk.sync(&file).await?;
                     }
                     self.cursor_file.replace(Some(file.clone()));
@@ -235,15 +241,15 @@ impl<D: Disk> Shared<D> {
         };
         match saved.await {
             Ok(()) if save == CursorSave::Write => {
-                self.log.borrow_mut().cursors_mut().written(&slot);
+                self.wal.borrow_mut().cursors_mut().written(&slot);
             }
             Ok(()) => {
-                self.log.borrow_mut().cursors_mut().saved(&slot);
+                self.wal.borrow_mut().cursors_mut().saved(&slot);
                 self.synced_low_water.set(low_water);
             }
             Err(failed) => {
                 self.cursor_file.replace(None);
-                self.log.borrow_mut().cursors_mut().save_failed();
+                self.wal.borrow_mut().cursors_mut().save_failed();
                 warn!(path = %path.display(), error = %failed.error, "cannot save the cursors");
             }
         }
@@ -257,8 +263,8 @@ impl<D: Disk> Shared<D> {
     }
 }
 
-/// The samples that an endpoint loses by `cut`, if its cursor has these `parts`. `None` if the
-/// segment cannot be read.
+/// The number of samples that an endpoint loses by `cut`, given the `parts` of its cursor. `None`
+/// if the segment cannot be read.
 fn unsent_samples(storage: &dyn Storage, dir: &Path, cut: &Cut, parts: &[Part]) -> Option<u64> {
     if parts.is_empty() {
         let owners = std::slice::from_ref(&cut.owner);
@@ -279,9 +285,9 @@ fn unsent_samples(storage: &dyn Storage, dir: &Path, cut: &Cut, parts: &[Part]) 
 }
 
 /// Logs that an endpoint's backlog is close to a size or age limit, or has fallen well below it.
-fn announce(alarm: &CapAlarm) {
+fn log_cap_alarm(alarm: &CapAlarm) {
     let endpoint = &*alarm.used.endpoint;
-    let setting = setting(alarm.used.cap);
+    let setting = setting_name(alarm.used.cap);
     let percent = (alarm.used.ratio * 100.0) as u64;
     match alarm.raised {
         true => warn!(
@@ -299,7 +305,7 @@ fn announce(alarm: &CapAlarm) {
 }
 
 /// The flag or configuration key that sets a limit.
-fn setting(cap: Cap) -> &'static str {
+fn setting_name(cap: Cap) -> &'static str {
     match cap {
         Cap::Bytes => "--storage.retention-bytes",
         Cap::Age => "--storage.retention-hours",

@@ -1,9 +1,9 @@
-//! Loads what previous runs left in the log's directory, and logs the damage found there.
+//! Loads what previous runs left in the WAL's directory, and logs the damage found there.
 
-use super::Shared;
+use super::DriverState;
 use crate::log::disk::Disk;
 use crate::log::newer;
-use crate::log::resting::Resting;
+use crate::log::resting::IdleCursors;
 use ringscrape_wal::error::{Damage, DamageKind};
 use ringscrape_wal::recovery;
 use ringscrape_wal::scrape::Position;
@@ -12,12 +12,13 @@ use std::path::Path;
 use std::time::Duration;
 use tracing::{error, info, warn};
 
-impl<D: Disk> Shared<D> {
-    /// Loads the segments and cursors of previous runs into the log. Until then nothing is deleted
+impl<D: Disk> DriverState<D> {
+    /// Loads the segments and cursors of previous runs into the WAL. Until then nothing is deleted
     /// and no cursor is saved.
     pub(super) async fn recover(&self) {
         loop {
-            let (dir, before) = (self.options.dir.clone(), self.options.first_segment);
+            let dir = self.options.dir.clone();
+            let before = self.options.first_segment;
             let recover = move |storage: &dyn Storage| {
                 let found = recovery::recover(storage, &dir, before);
                 found.inspect(|found| {
@@ -30,10 +31,11 @@ impl<D: Disk> Shared<D> {
             let recovered = self.disk.blocking(recover).await;
             match recovered {
                 Ok(mut recovered) => {
-                    // The logs of a new shard count begin with an empty file, which is no damage.
+                    // The WALs of a new shard count begin with an empty file, which is no damage.
                     if recovered.segments.count() == 0 && recovered.cursors.iter().count() == 0 {
-                        (recovered.damage)
-                            .retain(|it| it.kind != DamageKind::TornTail || it.to > 0);
+                        recovered
+                            .damage
+                            .retain(|damage| damage.kind != DamageKind::TornTail || damage.to > 0);
                     }
                     report_damage(self.dir(), &recovered.damage);
                     for (first, last) in &recovered.missing {
@@ -59,15 +61,15 @@ impl<D: Disk> Shared<D> {
                         bytes = recovered.segments.bytes(),
                         "WAL opened"
                     );
-                    let resting = Resting::new(&recovered.cursors, Position::new(before, 0));
-                    self.resting.replace(resting);
-                    self.log.borrow_mut().adopt(recovered);
+                    let resting = IdleCursors::new(&recovered.cursors, Position::new(before, 0));
+                    self.idle_cursors.replace(resting);
+                    self.wal.borrow_mut().adopt(recovered);
                     return;
                 }
                 Err(error) => {
                     error!(%error, "cannot recover the WAL; trying again in 10 s");
                     for _ in 0..100 {
-                        if self.stop.get() {
+                        if self.is_stopping.get() {
                             return;
                         }
                         self.disk.sleep(Duration::from_millis(100)).await;

@@ -1,10 +1,10 @@
 //! Suspends writing after a failed write or sync, and resumes it in a new segment once the disk
 //! works.
 //!
-//! After each pause the disk is probed with a scratch file. If it then has room for only some of
+//! After each pause the disk is probed with a scratch file. If it then has space for only some of
 //! the waiting records, those are written, and the rest is tried again soon.
 
-use super::Shared;
+use super::DriverState;
 use crate::log::SyncPolicy;
 use crate::log::disk::{Disk, Failed};
 use ringscrape_wal::error::WriteFailure;
@@ -19,15 +19,15 @@ const PAUSE_MAX: Duration = Duration::from_secs(30);
 const PROBE_BYTES_MIN: u64 = 64 << 10;
 const PROBE_BYTES_MAX: u64 = 1 << 20;
 
-impl<D: Disk> Shared<D> {
-    /// Abandons the open segment. The log continues in memory.
+impl<D: Disk> DriverState<D> {
+    /// Abandons the open segment. The WAL continues in memory.
     pub(super) fn suspend(&self, verb: &str, failed: Failed) {
-        self.log.borrow_mut().write_failed(failed.failure);
+        self.wal.borrow_mut().write_failed(failed.failure);
         self.close_current();
         if failed.failure == WriteFailure::Sync {
             // Give up the segments that wait for a sync: it is unknown which of their pages reached
             // the disk, and a second sync would not reveal it.
-            self.closing.borrow_mut().clear();
+            self.finished_segments.borrow_mut().clear();
         }
         let pause = match self.retry.get() {
             Some((_, pause)) => (pause * 2).min(PAUSE_MAX),
@@ -44,21 +44,21 @@ impl<D: Disk> Shared<D> {
 
     /// Queues the open segment to be synced and closed.
     pub(super) fn close_current(&self) {
-        if let Some(open) = self.current.take() {
-            self.closing.borrow_mut().push_back(open);
+        if let Some(open) = self.open_segment.take() {
+            self.finished_segments.borrow_mut().push_back(open);
         }
     }
 
     /// Probes the disk once the backoff is over, or immediately if `at_once` is set. Returns
     /// whether writing has resumed.
     pub(super) async fn resume(&self, at_once: bool) -> bool {
-        if self.watch.is_lost() {
+        if self.file_watch.is_lost() {
             return false;
         }
         match self.retry.get() {
             Some((at, _)) if self.disk.now() < at && !at_once => return false,
             None if !at_once => {
-                // No write has failed: the log suspended writing by itself, because the disk is too
+                // No write has failed: the WAL suspended writing by itself, because the disk is too
                 // slow.
                 self.close_current();
                 let at = self.disk.now() + PAUSE_MIN;
@@ -72,21 +72,21 @@ impl<D: Disk> Shared<D> {
             return false;
         }
         let now_ms = (self.options.now_ms)();
-        self.log.borrow_mut().resume(now_ms);
+        self.wal.borrow_mut().resume(now_ms);
         warn!(
             dir = %self.dir().display(),
-            records = self.log.borrow().stats().tail_records,
+            records = self.wal.borrow().stats().tail_records,
             "resumed writing the WAL in a new segment, starting with the records held in memory"
         );
         true
     }
 
     /// Tests the disk by writing and deleting a scratch file, which is not tiny, since a full disk
-    /// may still accept a small write. Testing with the records themselves would change their log
+    /// may still accept a small write. Testing with the records themselves would change their WAL
     /// positions on every attempt.
     async fn probe_disk(&self) -> Result<(), Failed> {
         let path = self.dir().join(TRIAL_FILE);
-        let waiting = self.log.borrow().bytes_to_write_again();
+        let waiting = self.wal.borrow().bytes_to_write_again();
         let bytes = waiting.clamp(PROBE_BYTES_MIN, PROBE_BYTES_MAX);
         let file = self.disk.open_or_create(&path).await?;
         let tried = async {

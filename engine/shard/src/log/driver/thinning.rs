@@ -2,7 +2,7 @@
 //!
 //! The work runs on the blocking thread, in steps of about a megabyte with pauses between them.
 
-use super::Shared;
+use super::DriverState;
 use crate::log::disk::Disk;
 use crate::log::gate::Gate;
 use ringscrape_wal::error::ReadError;
@@ -13,9 +13,9 @@ use std::time::{Duration, Instant};
 use tracing::{debug, warn};
 
 /// The pause between two steps of rewriting a segment.
-const PAUSE: Duration = Duration::from_millis(20);
+const STEP_PAUSE: Duration = Duration::from_millis(20);
 /// The pause after the rewrite of a segment has failed.
-const PAUSE_FAILED: Duration = Duration::from_secs(60);
+const RETRY_PAUSE: Duration = Duration::from_secs(60);
 
 /// The state of the task that rewrites segments without their acknowledged records.
 #[derive(Debug, Default)]
@@ -45,32 +45,36 @@ impl ThinningTask {
     }
 }
 
-impl<D: Disk> Shared<D> {
+impl<D: Disk> DriverState<D> {
     /// Starts rewriting a segment without its acknowledged records, if any segment would shrink
     /// enough.
     pub(super) fn find_thinnable(&self) {
         let now = self.disk.now();
-        let waits = self.thin.retry_at.get().is_some_and(|at| now < at);
-        if waits || self.watch.is_lost() || self.stop.get() || self.thin.is_busy.get() {
+        let waits = self.thinning.retry_at.get().is_some_and(|at| now < at);
+        if waits
+            || self.file_watch.is_lost()
+            || self.is_stopping.get()
+            || self.thinning.is_busy.get()
+        {
             return;
         }
-        let Some(found) = self.log.borrow_mut().thinnable() else {
+        let Some(found) = self.wal.borrow_mut().thinnable() else {
             return;
         };
-        self.thin.is_busy.set(true);
+        self.thinning.is_busy.set(true);
         let thinning = Thinning::new(self.dir(), found);
-        self.thin.thinning.replace(Some(thinning));
-        self.thin.step_at.set(Some(now));
+        self.thinning.thinning.replace(Some(thinning));
+        self.thinning.step_at.set(Some(now));
     }
 
     pub(super) async fn thin_loop(&self) {
-        while !self.stop.get() {
-            self.thin.gate.passed().await;
-            self.active.update(|active| active + 1);
+        while !self.is_stopping.get() {
+            self.thinning.gate.wait().await;
+            self.operations_running.update(|active| active + 1);
             self.thin().await;
-            self.active.update(|active| active - 1);
+            self.operations_running.update(|active| active - 1);
         }
-        let left = self.thin.thinning.take();
+        let left = self.thinning.thinning.take();
         if let Some(thinning) = left {
             self.discard(thinning).await;
         }
@@ -78,10 +82,10 @@ impl<D: Disk> Shared<D> {
 
     /// Runs one step of the rewrite, about a megabyte.
     async fn thin(&self) {
-        if self.stop.get() {
+        if self.is_stopping.get() {
             return;
         }
-        let thinning = self.thin.thinning.take();
+        let thinning = self.thinning.thinning.take();
         let Some(mut thinning) = thinning else {
             return;
         };
@@ -92,20 +96,22 @@ impl<D: Disk> Shared<D> {
         let (thinning, step) = self.disk.blocking(work).await;
         match step {
             Ok(Step::More) => {
-                self.thin.thinning.replace(Some(thinning));
-                self.thin.step_at.set(Some(self.disk.now() + PAUSE));
+                self.thinning.thinning.replace(Some(thinning));
+                self.thinning
+                    .step_at
+                    .set(Some(self.disk.now() + STEP_PAUSE));
                 return;
             }
             Ok(Step::Leave) => self.discard(thinning).await,
             Ok(Step::Ready(thinned)) => self.install(thinning, thinned).await,
             Err(error) => self.fail(thinning, &error).await,
         }
-        self.thin.is_busy.set(false);
+        self.thinning.is_busy.set(false);
     }
 
     /// Replaces the segment with its rewritten copy, unless it was deleted meanwhile.
     async fn install(&self, thinning: Thinning, thinned: Thinned) {
-        if !self.log.borrow_mut().hold_segment(thinned.segment) {
+        if !self.wal.borrow_mut().hold_segment(thinned.segment) {
             self.discard(thinning).await;
             return;
         }
@@ -115,7 +121,7 @@ impl<D: Disk> Shared<D> {
         };
         let (thinning, installed) = self.disk.blocking(install).await;
         let done = installed.is_ok().then_some(&thinned);
-        self.log.borrow_mut().thinned(done);
+        self.wal.borrow_mut().thinned(done);
         match installed {
             Ok(()) => debug!(
                 dir = %self.dir().display(),
@@ -129,10 +135,10 @@ impl<D: Disk> Shared<D> {
 
     async fn fail(&self, thinning: Thinning, error: &ReadError) {
         warn!(%error, "cannot compact a WAL segment; leaving it unchanged");
-        let at = self.disk.now() + PAUSE_FAILED;
-        self.thin.retry_at.set(Some(at));
+        let at = self.disk.now() + RETRY_PAUSE;
+        self.thinning.retry_at.set(Some(at));
         let segment = thinning.segment();
-        self.log.borrow_mut().thinning_failed(segment);
+        self.wal.borrow_mut().thinning_failed(segment);
         self.discard(thinning).await;
     }
 

@@ -1,12 +1,12 @@
-//! Notices when files of the log are deleted or replaced from outside, and writes them anew.
+//! Notices when files of the WAL are deleted or replaced from outside, and writes them anew.
 //!
 //! A deleted file can still be read through a handle that was opened before. So the segments are
 //! kept open, and copied back under their names: positions and cursors stay valid. All of this runs
-//! in the task that writes and deletes segments, so none changes meanwhile.
+//! in the task that writes and deletes segments, so no segment changes meanwhile.
 
-use super::Shared;
+use super::DriverState;
 use crate::log::disk::{Disk, Failed};
-use crate::log::folder::{Folder, copy_back, is_at, set_aside};
+use crate::log::folder::{StorageFolder, is_same_file, restore_from_handle, set_aside};
 use ringscrape_wal::format::{CURSOR_FILE, SEGMENT_HEADER_BYTES};
 use std::cell::{Cell, RefCell};
 use std::collections::{BTreeMap, HashSet};
@@ -18,24 +18,24 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 use tracing::{error, warn};
 
-/// How long segments that cannot be copied back are waited for. An endpoint that needs one of them
-/// gets no newer samples either.
-const PATIENCE: Duration = Duration::from_secs(60);
+/// How long to keep trying to restore deleted segments before giving them up. Meanwhile an endpoint
+/// that needs one of them gets no newer samples either.
+const RESTORE_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// The state of the watch over one log's directory.
+/// The state of the watch over one WAL's directory.
 #[derive(Debug, Default)]
-pub(super) struct Watch {
+pub(super) struct FileWatch {
     /// `None` if the directory is not watched.
-    pub(super) folder: RefCell<Option<Arc<dyn Folder>>>,
-    handles: RefCell<Handles>,
-    /// `Folder::changes` before the last check.
+    pub(super) folder: RefCell<Option<Arc<dyn StorageFolder>>>,
+    handles: RefCell<OpenHandles>,
+    /// The value of `StorageFolder::changes` before the last check.
     changes: Cell<u64>,
     /// Since when files have been missing. Meanwhile the directory may be another process's, so
     /// nothing is written to it.
     lost_since: Cell<Option<Instant>>,
 }
 
-impl Watch {
+impl FileWatch {
     pub(super) fn is_lost(&self) -> bool {
         self.lost_since.get().is_some()
     }
@@ -43,35 +43,35 @@ impl Watch {
 
 /// The open directory and segments. All methods block.
 #[derive(Debug, Default)]
-struct Handles {
+struct OpenHandles {
     dir: Option<File>,
     segments: BTreeMap<u64, File>,
 }
 
-/// The files that the log believes to exist.
-struct Expected {
+/// The files that the WAL believes to exist.
+struct ExpectedFiles {
     dir: PathBuf,
     /// The number and path of each segment, oldest first.
     segments: Vec<(u64, PathBuf)>,
     has_cursors: bool,
-    folder: Arc<dyn Folder>,
+    folder: Arc<dyn StorageFolder>,
 }
 
-impl Expected {
+impl ExpectedFiles {
     fn has(&self, segment: u64) -> bool {
         let found = self
             .segments
-            .binary_search_by_key(&segment, |(one, _)| *one);
+            .binary_search_by_key(&segment, |(number, _)| *number);
         found.is_ok()
     }
 }
 
-impl Handles {
-    /// Returns whether all files are there. If so, opens new segments and closes those that the log
+impl OpenHandles {
+    /// Returns whether all files are there. If so, opens new segments and closes those that the WAL
     /// has deleted.
-    fn check(&mut self, expected: &Expected) -> bool {
+    fn check(&mut self, expected: &ExpectedFiles) -> bool {
         let paths = fs::read_dir(&expected.dir).and_then(|entries| {
-            // A link may lead nowhere.
+            // Leave out symbolic links, because their targets may be missing.
             let is_link = |entry: &fs::DirEntry| entry.file_type().is_ok_and(|is| is.is_symlink());
             let entries = entries.filter(|entry| !entry.as_ref().is_ok_and(is_link));
             let paths = entries.map(|entry| Ok(entry?.path()));
@@ -89,16 +89,19 @@ impl Handles {
         };
         // A listing may miss a file that thinning is replacing just then.
         let exists = |path: &PathBuf| paths.contains(path) || path.exists();
-        let is_intact = (self.dir.as_ref()).is_none_or(|dir| is_at(dir, &expected.dir))
+        let is_intact = self
+            .dir
+            .as_ref()
+            .is_none_or(|dir| is_same_file(dir, &expected.dir))
             && (!expected.has_cursors || exists(&expected.dir.join(CURSOR_FILE)))
-            && (expected.segments.iter()).all(|(_, path)| exists(path));
+            && expected.segments.iter().all(|(_, path)| exists(path));
         if is_intact {
             self.open(expected);
         }
         is_intact
     }
 
-    fn open(&mut self, expected: &Expected) {
+    fn open(&mut self, expected: &ExpectedFiles) {
         if self.dir.is_none() {
             self.dir = File::open(&expected.dir).ok();
         }
@@ -109,20 +112,23 @@ impl Handles {
             // Thinning replaces a segment's file, and a handle of the old one would keep its space.
             let known = before.remove(segment);
             let file = match known {
-                Some(file) if is_at(&file, path) => Some(file),
+                Some(file) if is_same_file(&file, path) => Some(file),
                 known => File::open(path).ok().or(known),
             };
             self.segments.extend(file.map(|file| (*segment, file)));
         }
     }
 
-    /// Makes the directory again, and copies back the open segments that it lacks.
-    fn restore(&mut self, expected: &Expected) -> io::Result<()> {
-        // Segments that the log has deleted meanwhile may take the space that the copies need.
+    /// Recreates the directory, and restores the missing segments from their open handles.
+    fn restore(&mut self, expected: &ExpectedFiles) -> io::Result<()> {
+        // Segments that the WAL has deleted meanwhile may take the space that the copies need.
         self.segments.retain(|segment, _| expected.has(*segment));
         expected.folder.claim()?;
-        let is_other = (self.dir.as_ref()).is_some_and(|dir| !is_at(dir, &expected.dir));
-        if is_other && self.finds_foreign_log(expected) {
+        let is_other = self
+            .dir
+            .as_ref()
+            .is_some_and(|dir| !is_same_file(dir, &expected.dir));
+        if is_other && self.finds_foreign_wal(expected) {
             set_aside(&expected.dir)?;
             warn!(
                 dir = %expected.dir.display(),
@@ -134,10 +140,11 @@ impl Handles {
             if let Some(file) = self.segments.get_mut(segment)
                 && !is_copy(file, path)
             {
-                *file = copy_back(file, path)?;
+                *file = restore_from_handle(file, path)?;
             }
         }
-        // Cursors that came with another directory may have a higher save number than the next.
+        // Delete the cursor file: one that came with another directory may have a higher save
+        // number than the next save, and would override it.
         match fs::remove_file(expected.dir.join(CURSOR_FILE)) {
             Err(error) if error.kind() != ErrorKind::NotFound => return Err(error),
             _ => {}
@@ -148,9 +155,10 @@ impl Handles {
         Ok(())
     }
 
-    /// Whether the directory has segments and is not a copy of this log: it shares none with the
-    /// log, or goes beyond it. A copy is kept, because it may have segments that are not open.
-    fn finds_foreign_log(&self, expected: &Expected) -> bool {
+    /// Whether the directory holds another WAL: it has segments, but shares none with this WAL or
+    /// has later ones. A copy of this WAL is not foreign, and is kept because it may have segments
+    /// that are not open.
+    fn finds_foreign_wal(&self, expected: &ExpectedFiles) -> bool {
         let entries = fs::read_dir(&expected.dir).into_iter().flatten().flatten();
         let found = Vec::from_iter(entries.filter_map(|entry| {
             let segment = entry
@@ -187,25 +195,30 @@ fn is_copy(segment: &File, path: &Path) -> bool {
     File::open(path).is_ok_and(|other| describe(&other) == describe(segment))
 }
 
-impl<D: Disk> Shared<D> {
+impl<D: Disk> DriverState<D> {
     /// Whether the files must be checked before a round of housekeeping. They need not be if no
     /// change was noticed, and the round can neither open nor delete a file.
     pub(super) fn needs_watching(&self) -> bool {
-        let changes = self.watch.folder.borrow().as_ref().map(|all| all.changes());
-        changes != Some(self.watch.changes.get())
-            || self.watch.is_lost()
+        let changes = self
+            .file_watch
+            .folder
+            .borrow()
+            .as_ref()
+            .map(|all| all.changes());
+        changes != Some(self.file_watch.changes.get())
+            || self.file_watch.is_lost()
             || self.cursor_file.borrow().is_none()
-            || self.log.borrow().segments().iter().any(|info| !info.open)
+            || self.wal.borrow().segments().iter().any(|info| !info.open)
     }
 
-    /// Checks the log's files, and writes anew those that are gone.
+    /// Checks the WAL's files, and writes anew those that are gone.
     pub(super) async fn watch_files(&self) {
-        let Some(folder) = self.watch.folder.borrow().clone() else {
+        let Some(folder) = self.file_watch.folder.borrow().clone() else {
             return;
         };
-        self.watch.changes.set(folder.changes());
-        if !self.watch.is_lost() {
-            if self.with_handles(&folder, Handles::check).await {
+        self.file_watch.changes.set(folder.changes());
+        if !self.file_watch.is_lost() {
+            if self.with_handles(&folder, OpenHandles::check).await {
                 return;
             }
             folder.count_fault();
@@ -215,56 +228,71 @@ impl<D: Disk> Shared<D> {
             );
             // Finish the open segment in its old file. Readers have that file open, and would not
             // see what is appended to a copy.
-            if !self.log.borrow().suspended() {
-                self.log.borrow_mut().close();
+            if !self.wal.borrow().suspended() {
+                self.wal.borrow_mut().close();
                 self.write().await;
             }
-            self.watch.lost_since.set(Some(self.disk.now()));
+            self.file_watch.lost_since.set(Some(self.disk.now()));
         }
-        let restore = |handles: &mut Handles, expected: &Expected| -> io::Result<Vec<u64>> {
-            handles.restore(expected)?;
-            let missing = expected.segments.iter().filter(|(_, path)| !path.exists());
-            Ok(missing.map(|(segment, _)| *segment).collect())
-        };
+        let restore =
+            |handles: &mut OpenHandles, expected: &ExpectedFiles| -> io::Result<Vec<u64>> {
+                handles.restore(expected)?;
+                let missing = expected.segments.iter().filter(|(_, path)| !path.exists());
+                Ok(missing.map(|(segment, _)| *segment).collect())
+            };
         match self.with_handles(&folder, restore).await {
             Ok(missing) => {
-                self.give_up(&missing, &*folder).await;
-                self.watch.lost_since.set(None);
+                self.give_up_segments(&missing, &*folder).await;
+                self.file_watch.lost_since.set(None);
                 self.close_cursor_file().await;
-                self.log.borrow_mut().cursors_mut().mark_unsaved();
+                self.wal.borrow_mut().cursors_mut().mark_unsaved();
                 self.save_cursors().await;
-                let segments = self.log.borrow().segments().count();
+                let segments = self.wal.borrow().segments().count();
                 warn!(dir = %self.dir().display(), segments, "the WAL is on the disk again");
             }
-            Err(error) => self.cannot_restore(error, &*folder).await,
+            Err(error) => self.handle_restore_failure(error, &*folder).await,
         }
     }
 
-    async fn cannot_restore(&self, error: io::Error, folder: &dyn Folder) {
-        let since = self.watch.lost_since.get();
-        let is_overdue = since.is_some_and(|since| self.disk.now() >= since + PATIENCE);
+    async fn handle_restore_failure(&self, error: io::Error, folder: &dyn StorageFolder) {
+        let since = self.file_watch.lost_since.get();
+        let is_overdue = since.is_some_and(|since| self.disk.now() >= since + RESTORE_TIMEOUT);
         let is_taken = error.kind() == ErrorKind::ResourceBusy;
-        if !self.log.borrow().suspended() {
+        if !self.wal.borrow().suspended() {
             self.suspend("restore", Failed::from(error));
         }
-        if is_overdue || is_taken || self.stop.get() {
-            let all = Vec::from_iter(self.log.borrow().segments().iter().map(|one| one.segment));
-            // A directory that is still this process's keeps the segments that are left in it.
+        if is_overdue || is_taken || self.is_stopping.get() {
+            let all = Vec::from_iter(
+                self.wal
+                    .borrow()
+                    .segments()
+                    .iter()
+                    .map(|segment| segment.segment),
+            );
+            // If the directory still belongs to this process, give up only the segments that are
+            // missing from it.
             let gone = all.into_iter();
             let gone = gone.filter(|segment| is_taken || !self.segment_path(*segment).exists());
-            self.give_up(&Vec::from_iter(gone), folder).await;
+            self.give_up_segments(&Vec::from_iter(gone), folder).await;
         }
     }
 
-    async fn give_up(&self, segments: &[u64], folder: &dyn Folder) {
-        let (mut samples, mut files) = (0, Vec::new());
+    async fn give_up_segments(&self, segments: &[u64], folder: &dyn StorageFolder) {
+        let mut samples = 0;
+        let mut files = Vec::new();
         for segment in segments {
-            samples += self.log.borrow_mut().segment_vanished(*segment);
-            files.extend(self.watch.handles.borrow_mut().segments.remove(segment));
+            samples += self.wal.borrow_mut().segment_vanished(*segment);
+            files.extend(
+                self.file_watch
+                    .handles
+                    .borrow_mut()
+                    .segments
+                    .remove(segment),
+            );
         }
         if samples > 0 {
             folder.count_deleted(samples);
-            if self.stop.get() {
+            if self.is_stopping.get() {
                 folder.count_unwritten(samples);
             }
             error!(
@@ -283,27 +311,27 @@ impl<D: Disk> Shared<D> {
     /// Runs `work` on the blocking thread.
     async fn with_handles<T: Send + 'static>(
         &self,
-        folder: &Arc<dyn Folder>,
-        work: fn(&mut Handles, &Expected) -> T,
+        folder: &Arc<dyn StorageFolder>,
+        work: fn(&mut OpenHandles, &ExpectedFiles) -> T,
     ) -> T {
         let expected = {
-            let log = self.log.borrow();
-            let written = log.segments().iter().filter(|info| info.written > 0);
+            let wal = self.wal.borrow();
+            let written = wal.segments().iter().filter(|info| info.written > 0);
             let with_path = written.map(|info| (info.segment, self.segment_path(info.segment)));
-            Expected {
+            ExpectedFiles {
                 dir: self.dir().to_owned(),
                 segments: with_path.collect(),
                 has_cursors: self.cursor_file.borrow().is_some(),
                 folder: folder.clone(),
             }
         };
-        let mut handles = self.watch.handles.take();
+        let mut handles = self.file_watch.handles.take();
         let working = self.disk.blocking(move |_| {
             let result = work(&mut handles, &expected);
             (handles, result)
         });
         let (handles, result) = working.await;
-        self.watch.handles.replace(handles);
+        self.file_watch.handles.replace(handles);
         result
     }
 }
@@ -316,7 +344,7 @@ mod tests {
     #[derive(Debug)]
     struct Claimable(bool);
 
-    impl Folder for Claimable {
+    impl StorageFolder for Claimable {
         fn claim(&self) -> io::Result<()> {
             self.0.then_some(()).ok_or(ErrorKind::StorageFull.into())
         }
@@ -341,16 +369,16 @@ mod tests {
         segments.iter().map(write).collect()
     }
 
-    /// A log of three segments, of which two are open, after its directory was moved away.
-    fn lost(top: &Path) -> (Handles, Expected) {
+    /// A WAL of three segments, of which two are open, after its directory was moved away.
+    fn lost(top: &Path) -> (OpenHandles, ExpectedFiles) {
         let dir = top.join("shard-000");
-        let expected = Expected {
+        let expected = ExpectedFiles {
             segments: write(&dir, &[2, 3, 4], 1),
             dir,
             has_cursors: false,
             folder: Arc::new(Claimable(true)),
         };
-        let mut handles = Handles::default();
+        let mut handles = OpenHandles::default();
         assert!(handles.check(&expected));
         fs::rename(&expected.dir, top.join("away")).expect("it moves");
         assert!(!handles.check(&expected));
@@ -358,7 +386,7 @@ mod tests {
     }
 
     #[test]
-    fn released_segments_are_closed_while_the_log_cannot_be_restored() {
+    fn released_segments_are_closed_while_the_wal_cannot_be_restored() {
         let top = tempfile::tempdir().unwrap();
         let (mut handles, mut expected) = lost(top.path());
         expected.folder = Arc::new(Claimable(false));

@@ -25,7 +25,8 @@ pub(super) async fn open(path: PathBuf) -> io::Result<File> {
 
 /// The bytes of `range` up to the end of the file, or up to an error.
 pub(super) async fn read(file: &Arc<File>, range: Range<u64>) -> (Vec<u8>, Option<io::Error>) {
-    let (mut bytes, len) = (Vec::new(), (range.end - range.start) as usize);
+    let mut bytes = Vec::new();
+    let len = (range.end - range.start) as usize;
     while bytes.len() < len {
         match read_some(
             file.clone(),
@@ -61,7 +62,7 @@ async fn read_some(file: Arc<File>, offset: u64, len: usize) -> io::Result<Vec<u
 
 /// Reads what the page cache has at `offset`. `None` if it has nothing, or if the file system
 /// cannot read without waiting.
-pub(super) fn cached(file: &File, offset: u64, buffer: &mut [u8]) -> Option<usize> {
+pub(super) fn read_cached(file: &File, offset: u64, buffer: &mut [u8]) -> Option<usize> {
     let vector = libc::iovec {
         iov_base: buffer.as_mut_ptr().cast(),
         iov_len: buffer.len(),
@@ -73,7 +74,8 @@ pub(super) fn cached(file: &File, offset: u64, buffer: &mut [u8]) -> Option<usiz
     usize::try_from(count).ok().filter(|count| *count > 0)
 }
 
-/// Keeps the error's number, which tells a lack of descriptors from a fault of the file.
+/// Keeps the OS error code, which distinguishes running out of file descriptors from a fault of the
+/// file.
 fn os_error(error: GlommioError<()>) -> io::Error {
     match error {
         GlommioError::EnhancedIoError { source, .. } => source,

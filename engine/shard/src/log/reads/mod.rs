@@ -1,7 +1,7 @@
 //! Lets a shard read its backlogs without waiting for the disk.
 //!
 //! What the page cache has is read at once. Anything else fails with `WouldBlock`, and is fetched
-//! by a task together with what follows it. The reader tries again when that has ended.
+//! by a task together with what follows it. The reader tries again when the fetch has ended.
 
 mod chunks;
 mod fetch;
@@ -9,7 +9,7 @@ mod fetch;
 mod tests;
 
 use crate::executor;
-use chunks::{CHUNK_BYTES, Chunks, Failure};
+use chunks::{CHUNK_BYTES, ChunkCache, StickyError};
 use ringscrape_wal::storage::{FileEntry, Storage, StorageFile};
 use std::collections::BTreeMap;
 use std::fs::File;
@@ -17,21 +17,22 @@ use std::io::{self, ErrorKind};
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
-/// The most fetches at a time. The log's writes need room in the same ring.
-const RUNNING_MAX: usize = 8;
+/// The most fetches at a time. The WAL's writes need space in the same ring.
+const FETCHES_MAX: usize = 8;
 
 /// A storage that only reads files, and never blocks. Clones share their state. Only the shard's
 /// thread uses it, but a `Storage` must be `Sync`.
 #[derive(Debug, Clone, Default)]
-pub(crate) struct Reads(Arc<Mutex<State>>);
+pub(crate) struct NonBlockingReads(Arc<Mutex<ReadsState>>);
 
 #[derive(Debug, Default)]
-struct State {
-    /// Each reader has its own, so that none displaces what another waits for.
+struct ReadsState {
+    /// The files by id. Each reader has its own entry, so that no reader evicts the chunks that
+    /// another waits for.
     files: BTreeMap<u64, ReadFile>,
     last_id: u64,
     running: usize,
-    has_news: bool,
+    has_finished_fetch: bool,
     /// Acts like a file system that cannot read without waiting.
     #[cfg(test)]
     is_uncached: bool,
@@ -40,31 +41,33 @@ struct State {
 #[derive(Debug)]
 struct ReadFile {
     path: PathBuf,
-    opening: Opening,
-    chunks: Chunks,
-    /// `Some` while it waits for a reader to open it again, with whether a sweep has seen it so.
+    opening: OpenState,
+    chunks: ChunkCache,
+    /// `Some` while the file has no handle and is kept for a reader to open again. The flag is set
+    /// by a sweep, and the next sweep drops the file.
     parked: Option<bool>,
-    /// Whether the last read has failed. A reader that lacks the header closes the file meanwhile.
+    /// Whether the last read has failed. The file is then kept when its handle is dropped, because
+    /// a reader that could not read the header closes the file and opens it again.
     is_wanted_again: bool,
 }
 
 #[derive(Debug)]
-enum Opening {
+enum OpenState {
     Wanted,
     Running,
     Done(Arc<File>),
-    Failed(Failure),
+    Failed(StickyError),
 }
 
 #[derive(Debug)]
 struct Handle {
-    reads: Reads,
+    reads: NonBlockingReads,
     id: u64,
     file: Arc<File>,
 }
 
-impl Reads {
-    fn state(&self) -> MutexGuard<'_, State> {
+impl NonBlockingReads {
+    fn state(&self) -> MutexGuard<'_, ReadsState> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
@@ -73,33 +76,34 @@ impl Reads {
     }
 
     /// Whether a fetch has ended since the last `start`.
-    pub(crate) fn has_news(&self) -> bool {
-        self.state().has_news
+    pub(crate) fn has_finished_fetch(&self) -> bool {
+        self.state().has_finished_fetch
     }
 
     /// Starts to fetch what readers have asked for. Call it after each of their turns.
-    pub(crate) fn start(&self) {
-        let (mut opens, mut fetches) = (Vec::new(), Vec::new());
+    pub(crate) fn start_fetches(&self) {
+        let mut opens = Vec::new();
+        let mut fetches = Vec::new();
         let mut state = self.state();
-        let State {
+        let ReadsState {
             files,
             running,
-            has_news,
+            has_finished_fetch: has_news,
             ..
         } = &mut *state;
         *has_news = false;
         // After a failure the path is opened anew, because the file may have been replaced.
-        files.retain(|_, one| match &one.opening {
-            Opening::Failed(failure) => !failure.is_seen,
-            _ => !one.chunks.end_turn() || one.parked.is_none(),
+        files.retain(|_, file| match &file.opening {
+            OpenState::Failed(failure) => !failure.is_reported,
+            _ => !file.chunks.end_turn() || file.parked.is_none(),
         });
-        for (&id, one) in files {
-            while *running < RUNNING_MAX {
-                if matches!(one.opening, Opening::Wanted) {
-                    one.opening = Opening::Running;
-                    opens.push((id, one.path.clone()));
-                } else if let Opening::Done(file) = &one.opening
-                    && let Some(numbers) = one.chunks.next_fetch()
+        for (&id, read_file) in files {
+            while *running < FETCHES_MAX {
+                if matches!(read_file.opening, OpenState::Wanted) {
+                    read_file.opening = OpenState::Running;
+                    opens.push((id, read_file.path.clone()));
+                } else if let OpenState::Done(file) = &read_file.opening
+                    && let Some(numbers) = read_file.chunks.next_fetch()
                 {
                     fetches.push((id, file.clone(), numbers));
                 } else {
@@ -111,18 +115,18 @@ impl Reads {
         // glommio polls a new task at once.
         drop(state);
         for (id, path) in opens {
-            self.spawn(id, fetch::open(path), |one, opened| {
-                one.opening = match opened {
-                    Ok(file) => Opening::Done(Arc::new(file)),
-                    Err(error) => Opening::Failed(Failure::new(error)),
+            self.spawn(id, fetch::open(path), |file, opened| {
+                file.opening = match opened {
+                    Ok(file) => OpenState::Done(Arc::new(file)),
+                    Err(error) => OpenState::Failed(StickyError::new(error)),
                 }
             });
         }
         for (id, file, numbers) in fetches {
             let range = numbers.start * CHUNK_BYTES..numbers.end * CHUNK_BYTES;
             let read = async move { fetch::read(&file, range).await };
-            self.spawn(id, read, |one, (bytes, error)| {
-                one.chunks.fetched(numbers, &bytes, error)
+            self.spawn(id, read, |file, (bytes, error)| {
+                file.chunks.store_fetched(numbers, &bytes, error)
             });
         }
     }
@@ -139,9 +143,9 @@ impl Reads {
             let result = work.await;
             let mut state = reads.state();
             state.running -= 1;
-            state.has_news = true;
-            if let Some(one) = state.files.get_mut(&id) {
-                give(one, result);
+            state.has_finished_fetch = true;
+            if let Some(file) = state.files.get_mut(&id) {
+                give(file, result);
             }
         });
         task.detach();
@@ -149,16 +153,16 @@ impl Reads {
 
     pub(crate) fn memory_bytes(&self) -> usize {
         let files = &self.state().files;
-        files.values().map(|one| one.chunks.memory_bytes()).sum()
+        files.values().map(|file| file.chunks.memory_bytes()).sum()
     }
 
-    /// Drops the files and chunks that no reader has come back for since the last call. Returns the
-    /// bytes freed.
+    /// Drops the files and chunks that no reader has used since the last call. Returns the bytes
+    /// freed.
     pub(crate) fn sweep(&self) -> usize {
         let before = self.memory_bytes();
-        self.state().files.retain(|_, one| {
-            one.chunks.sweep();
-            one.parked
+        self.state().files.retain(|_, file| {
+            file.chunks.sweep();
+            file.parked
                 .as_mut()
                 .is_none_or(|is_swept| !std::mem::replace(is_swept, true))
         });
@@ -166,31 +170,32 @@ impl Reads {
     }
 }
 
-impl Storage for Reads {
+impl Storage for NonBlockingReads {
     fn open(&self, path: &Path) -> io::Result<Box<dyn StorageFile>> {
-        let State { files, last_id, .. } = &mut *self.state();
+        let ReadsState { files, last_id, .. } = &mut *self.state();
         let parked = files
             .iter_mut()
-            .find(|(_, one)| one.parked.is_some() && one.path == path);
-        let Some((&id, one)) = parked else {
+            .find(|(_, file)| file.parked.is_some() && file.path == path);
+        let Some((&id, read_file)) = parked else {
             *last_id += 1;
             let new = ReadFile {
                 path: path.to_owned(),
-                opening: Opening::Wanted,
-                chunks: Chunks::default(),
+                opening: OpenState::Wanted,
+                chunks: ChunkCache::default(),
                 parked: Some(false),
                 is_wanted_again: false,
             };
             files.insert(*last_id, new);
             return Err(ErrorKind::WouldBlock.into());
         };
-        one.parked = Some(false);
-        match &mut one.opening {
-            Opening::Wanted | Opening::Running => Err(ErrorKind::WouldBlock.into()),
-            Opening::Failed(failure) => Err(failure.see()),
-            Opening::Done(file) => {
-                one.parked = None;
-                let (reads, file) = (self.clone(), file.clone());
+        read_file.parked = Some(false);
+        match &mut read_file.opening {
+            OpenState::Wanted | OpenState::Running => Err(ErrorKind::WouldBlock.into()),
+            OpenState::Failed(failure) => Err(failure.report()),
+            OpenState::Done(file) => {
+                read_file.parked = None;
+                let reads = self.clone();
+                let file = file.clone();
                 Ok(Box::new(Handle { reads, id, file }))
             }
         }
@@ -232,19 +237,20 @@ impl Storage for Reads {
 impl StorageFile for Handle {
     fn read_at(&self, offset: u64, buffer: &mut [u8]) -> io::Result<usize> {
         let state = &mut *self.reads.state();
-        let one = state
+        let read_file = state
             .files
             .get_mut(&self.id)
             .expect("BUG: an open file is unknown");
-        // Reading on from fetched chunks keeps the fetches ahead of the reader.
-        let skips_cache = one.chunks.knows(offset);
+        // Stay with the fetched chunks rather than the page cache, because reading them triggers
+        // the read-ahead.
+        let skips_cache = read_file.chunks.contains(offset);
         #[cfg(test)]
         let skips_cache = skips_cache || state.is_uncached;
-        let read = match (!skips_cache).then(|| fetch::cached(&self.file, offset, buffer)) {
+        let read = match (!skips_cache).then(|| fetch::read_cached(&self.file, offset, buffer)) {
             Some(Some(count)) => Ok(count),
-            _ => one.chunks.read(offset, buffer, self.len()?),
+            _ => read_file.chunks.read(offset, buffer, self.len()?),
         };
-        one.is_wanted_again = read.is_err();
+        read_file.is_wanted_again = read.is_err();
         read
     }
 
@@ -257,7 +263,7 @@ impl Drop for Handle {
     fn drop(&mut self) {
         let files = &mut self.reads.state().files;
         match files.get_mut(&self.id) {
-            Some(one) if one.is_wanted_again => one.parked = Some(false),
+            Some(file) if file.is_wanted_again => file.parked = Some(false),
             _ => drop(files.remove(&self.id)),
         }
     }

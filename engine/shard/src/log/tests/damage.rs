@@ -23,9 +23,10 @@ fn change(disk: &TestDisk, segment: u64, change: impl FnOnce(&mut Vec<u8>)) {
     disk.set(&path(segment), bytes);
 }
 
-/// A log with closed segments of 15, 15 and 10 records, and the position of each record.
+/// A WAL with closed segments of 15, 15 and 10 records, and the position of each record.
 fn log() -> (TestDisk, Model, Vec<(u64, usize)>) {
-    let (disk, mut model) = (TestDisk::new(7), Model::new());
+    let disk = TestDisk::new(7);
+    let mut model = Model::new();
     let options = LogOptions {
         segment_bytes_max: 9_000,
         keyframe_every: 3,
@@ -46,11 +47,11 @@ fn log() -> (TestDisk, Model, Vec<(u64, usize)>) {
 struct Row {
     name: &'static str,
     harm: fn(&TestDisk, &[(u64, usize)]),
-    /// The damage that the log's recovery reports at startup.
+    /// The damage that the WAL's recovery reports at startup.
     start: &'static [DamageKind],
     slots: u32,
     missing: &'static [(u64, u64)],
-    /// The damage that verifying the log reports, apart from `DamageKind::Reference` (records that
+    /// The damage that verifying the WAL reports, apart from `DamageKind::Reference` (records that
     /// refer to damaged data).
     tools: &'static [DamageKind],
     /// The number of damaged ranges that the reader skips.
@@ -228,11 +229,16 @@ fn damage_is_reported_and_loses_only_affected_records() {
         assert_eq!(found.missing, row.missing, "{name}: missing");
         assert!(found.unrepaired.is_empty(), "{name}: {found:?}");
 
-        // Writing continues despite the damage, and the next start finds the log repaired.
+        // Writing continues despite the damage, and the next start finds the WAL repaired.
         let mut run = Run::recovered(&disk, SyncPolicy::Always, LogOptions::default());
         let stats = run.stats();
         assert_eq!(stats.damaged_places, row.start.len() as u64, "{name}");
-        let count = |kind| row.start.iter().filter(|one| **one == kind).count() as u64;
+        let count = |kind| {
+            row.start
+                .iter()
+                .filter(|damage_kind| **damage_kind == kind)
+                .count() as u64
+        };
         assert_eq!(stats.damage, DamageKind::ALL.map(count), "{name}");
         assert_eq!(stats.segments_missing, row.missing.len() as u64, "{name}");
         run.append(&mut model, 5);

@@ -9,9 +9,10 @@ use std::time::Duration;
 
 const EVERY: SyncPolicy = SyncPolicy::Every(Duration::from_millis(100));
 
-/// Starts a log on a simulated disk, and writes ten records to it.
+/// Starts a WAL on a simulated disk, and writes ten records to it.
 fn synced_run(seed: u64, sync: SyncPolicy) -> (TestDisk, Model, Run) {
-    let (disk, mut model) = (TestDisk::new(seed), Model::new());
+    let disk = TestDisk::new(seed);
+    let mut model = Model::new();
     let mut run = Run::recovered(&disk, sync, LogOptions::default());
     run.append(&mut model, 10);
     run.until("synced", all_synced);
@@ -19,8 +20,8 @@ fn synced_run(seed: u64, sync: SyncPolicy) -> (TestDisk, Model, Run) {
 }
 
 fn all_synced(run: &Run) -> bool {
-    let log = run.log.borrow();
-    !log.suspended() && log.synced_end() >= log.end()
+    let wal = run.wal.borrow();
+    !wal.suspended() && wal.synced_end() >= wal.end()
 }
 
 /// Asserts that the disk holds every appended record, once and in order.
@@ -72,7 +73,7 @@ fn a_full_disk_costs_nothing_once_space_returns() {
         for _ in 0..100 {
             run.turn(Duration::from_secs(1), 20);
         }
-        assert!(run.log.borrow().suspended());
+        assert!(run.wal.borrow().suspended());
         assert!(run.stats().failures_no_space > 3);
         assert!(segments(&disk) <= 2, "{}", segments(&disk));
         disk.set_faults(Faults::default());

@@ -1,4 +1,4 @@
-//! Tests writing, recovering and reading the log on a real file system.
+//! Tests writing, recovering and reading the WAL on a real file system.
 
 use crate::executor::{self, Io, Task};
 use crate::log::driver::{Driver, DriverOptions};
@@ -76,22 +76,22 @@ pub(super) fn options(dir: &Path, first_segment: u64, sync: SyncPolicy) -> Drive
     }
 }
 
-/// A log, together with the running `Driver` that writes it to disk.
+/// A WAL, together with the running `Driver` that writes it to disk.
 struct Running {
-    log: Rc<RefCell<ShardLog>>,
+    wal: Rc<RefCell<ShardLog>>,
     driver: Driver,
     task: Task,
     first_segment: u64,
 }
 
 impl Running {
-    fn start(dir: &Path, sync: SyncPolicy, log_options: LogOptions) -> Self {
+    fn start(dir: &Path, sync: SyncPolicy, wal_options: LogOptions) -> Self {
         let first_segment = prepare(dir).unwrap();
-        let log = Rc::new(RefCell::new(ShardLog::new(log_options, first_segment)));
-        let driver = Driver::new(log.clone(), options(dir, first_segment, sync));
+        let wal = Rc::new(RefCell::new(ShardLog::new(wal_options, first_segment)));
+        let driver = Driver::new(wal.clone(), options(dir, first_segment, sync));
         let running = driver.clone();
         Self {
-            log,
+            wal,
             driver,
             task: executor::spawn(async move { running.run().await }),
             first_segment,
@@ -101,7 +101,7 @@ impl Running {
     async fn until(&self, what: &str, mut holds: impl FnMut(&ShardLog) -> bool) {
         for _ in 0..1000 {
             self.driver.poll(std::time::Instant::now());
-            if holds(&self.log.borrow()) {
+            if holds(&self.wal.borrow()) {
                 return;
             }
             executor::sleep(Duration::from_millis(20)).await;
@@ -159,20 +159,20 @@ fn what_one_run_writes_the_next_one_reads() {
             let run = Running::start(&dir, sync, small.clone());
             assert_eq!(run.first_segment, 1);
             run.until("adopted", ShardLog::adopted).await;
-            let end = run.log.borrow().end();
-            run.log.borrow_mut().cursors_mut().configure(["e"], end, 0);
+            let end = run.wal.borrow().end();
+            run.wal.borrow_mut().cursors_mut().configure(["e"], end, 0);
             for number in 0..50 {
-                run.log.borrow_mut().append(source.scrape(number), now_ms());
+                run.wal.borrow_mut().append(source.scrape(number), now_ms());
             }
-            let end = run.log.borrow().end();
-            // The live log can be read from its files before it is closed.
-            run.until("written", |log| log.written_end() >= end).await;
-            let live = read_all(&dir, run.log.borrow().segments(), Position::default());
+            let end = run.wal.borrow().end();
+            // The live WAL can be read from its files before it is closed.
+            run.until("written", |wal| wal.written_end() >= end).await;
+            let live = read_all(&dir, run.wal.borrow().segments(), Position::default());
             assert_eq!(times(&live), (0..50).collect::<Vec<_>>());
             let tenth = live[10].position;
-            run.log.borrow_mut().cursors_mut().advance("e", tenth, end);
+            run.wal.borrow_mut().cursors_mut().advance("e", tenth, end);
             if sync != SyncPolicy::Never {
-                run.until("synced", |log| log.synced_end() >= end).await;
+                run.until("synced", |wal| wal.synced_end() >= end).await;
             }
             run.stop().await;
             let all = segments(&FsStorage, &dir).unwrap();
@@ -185,34 +185,34 @@ fn what_one_run_writes_the_next_one_reads() {
             let run = Running::start(&dir, sync, small);
             assert!(run.first_segment > end.segment);
             assert!(matches!(
-                run.log.borrow().tail_after(tenth),
+                run.wal.borrow().tail_after(tenth),
                 TailRead::Behind
             ));
             assert_eq!(
-                run.log.borrow().segments().readable_from(tenth),
+                run.wal.borrow().segments().readable_from(tenth),
                 DiskRead::NotYet
             );
             run.until("adopted", ShardLog::adopted).await;
-            let cursor = run.log.borrow().cursors().get("e").unwrap().clone();
+            let cursor = run.wal.borrow().cursors().get("e").unwrap().clone();
             assert_eq!((cursor.low_water, cursor.highest_sent), (tenth, end));
-            let rest = read_all(&dir, run.log.borrow().segments(), tenth);
+            let rest = read_all(&dir, run.wal.borrow().segments(), tenth);
             assert_eq!(times(&rest), (10..50).collect::<Vec<_>>());
 
             let mut last = Vec::new();
-            restore::last_scrapes(&run.log, &dir, run.first_segment, 0, |entry| {
+            restore::last_scrapes(&run.wal, &dir, run.first_segment, 0, |entry| {
                 last.push(entry);
             })
             .await;
             assert_eq!(times(&last), [49]);
 
             // Acknowledged segments are deleted once the endpoint is configured.
-            let end = run.log.borrow().end();
+            let end = run.wal.borrow().end();
             {
-                let mut log = run.log.borrow_mut();
-                log.cursors_mut().configure(["e"], end, 0);
-                log.cursors_mut().advance("e", end, end);
+                let mut wal = run.wal.borrow_mut();
+                wal.cursors_mut().configure(["e"], end, 0);
+                wal.cursors_mut().advance("e", end, end);
             }
-            run.until("deleted", |log| log.segments().count() == 0)
+            run.until("deleted", |wal| wal.segments().count() == 0)
                 .await;
             run.stop().await;
             assert!(segments(&FsStorage, &dir).unwrap().is_empty());
@@ -230,27 +230,25 @@ fn a_queue_is_told_to_skip_all_that_a_cap_deletes_before_any_of_it_is_counted() 
             segment_bytes_max: 20_000,
             ..LogOptions::default()
         };
-        let (source, run) = (
-            Source::new("e", 100),
-            Running::start(&dir, SyncPolicy::Always, small),
-        );
+        let source = Source::new("e", 100);
+        let run = Running::start(&dir, SyncPolicy::Always, small);
         run.until("adopted", ShardLog::adopted).await;
-        let end = run.log.borrow().end();
-        run.log.borrow_mut().cursors_mut().configure(["e"], end, 0);
+        let end = run.wal.borrow().end();
+        run.wal.borrow_mut().cursors_mut().configure(["e"], end, 0);
         for number in 0..100 {
-            run.log.borrow_mut().append(source.scrape(number), now_ms());
+            run.wal.borrow_mut().append(source.scrape(number), now_ms());
         }
-        let end = run.log.borrow().end();
-        run.until("synced", |log| log.synced_end() >= end).await;
-        run.log.borrow_mut().set_endpoint_caps(vec![EndpointCap {
+        let end = run.wal.borrow().end();
+        run.until("synced", |wal| wal.synced_end() >= end).await;
+        run.wal.borrow_mut().set_endpoint_caps(vec![EndpointCap {
             endpoint: "e".into(),
             former: Vec::new(),
             bytes_max: Some(1_000),
             age_ms_max: None,
         }]);
-        run.until("deleted", |log| log.stats().segments_released > 1)
+        run.until("deleted", |wal| wal.stats().segments_released > 1)
             .await;
-        let losses = run.log.borrow_mut().take_losses();
+        let losses = run.wal.borrow_mut().take_losses();
         let first_count = losses.iter().position(|loss| loss.samples > 0).unwrap();
         assert!(first_count > 1, "{losses:?}");
         let skips = |loss: &Loss| loss.until > Position::default();
@@ -313,34 +311,34 @@ fn a_full_disk_is_survived_on(io: Io) {
         std::fs::write(&filler, vec![0; 900 << 10]).unwrap();
         let run = Running::start(&dir, SyncPolicy::Always, LogOptions::default());
         run.until("adopted", ShardLog::adopted).await;
-        let end = run.log.borrow().end();
-        run.log.borrow_mut().cursors_mut().configure(["e"], end, 0);
+        let end = run.wal.borrow().end();
+        run.wal.borrow_mut().cursors_mut().configure(["e"], end, 0);
         for number in 0..30 {
-            run.log.borrow_mut().append(source.scrape(number), now_ms());
+            run.wal.borrow_mut().append(source.scrape(number), now_ms());
         }
-        run.until("given up", |log| log.stats().failures_no_space > 0)
+        run.until("given up", |wal| wal.stats().failures_no_space > 0)
             .await;
-        assert!(run.log.borrow().suspended());
-        // A reader of the log's memory buffer still sees every record, and appending continues.
-        run.log.borrow_mut().append(source.scrape(30), now_ms());
+        assert!(run.wal.borrow().suspended());
+        // A reader of the WAL's memory buffer still sees every record, and appending continues.
+        run.wal.borrow_mut().append(source.scrape(30), now_ms());
         let mut from = Position::default();
         let mut seen = Vec::new();
-        while let TailRead::Entry(entry) = run.log.borrow().tail_after(from) {
+        while let TailRead::Entry(entry) = run.wal.borrow().tail_after(from) {
             seen.push(entry.scrape.timestamp_ms);
             from = entry.end;
         }
         assert_eq!(seen, (0..31).collect::<Vec<_>>());
-        assert!(run.log.borrow().stats().records_not_durable > 0);
+        assert!(run.wal.borrow().stats().records_not_durable > 0);
 
         std::fs::remove_file(&filler).unwrap();
-        run.until("trying again", |log| !log.suspended()).await;
+        run.until("trying again", |wal| !wal.suspended()).await;
         for number in 31..34 {
-            run.log.borrow_mut().append(source.scrape(number), now_ms());
+            run.wal.borrow_mut().append(source.scrape(number), now_ms());
         }
-        let end = run.log.borrow().end();
-        run.until("synced", |log| log.synced_end() >= end).await;
+        let end = run.wal.borrow().end();
+        run.until("synced", |wal| wal.synced_end() >= end).await;
         // The records that were only in memory are now on disk, in order.
-        let written = read_all(&dir, run.log.borrow().segments(), Position::default());
+        let written = read_all(&dir, run.wal.borrow().segments(), Position::default());
         assert_eq!(times(&written), (0..34).collect::<Vec<_>>());
         run.stop().await;
     });

@@ -1,4 +1,4 @@
-//! Tests writing and recovering the log, on real files and on a simulated disk that fails and loses
+//! Tests writing and recovering the WAL, on real files and on a simulated disk that fails and loses
 //! power.
 
 mod damage;

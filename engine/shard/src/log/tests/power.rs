@@ -29,7 +29,7 @@ fn add(counter: &AtomicU64, amount: impl Into<u64>) {
     counter.fetch_add(amount.into(), Ordering::Relaxed);
 }
 
-/// Runs the log twice with possible power cuts, then a third time to read what is left.
+/// Runs the WAL twice with possible power cuts, then a third time to read what is left.
 /// Returns the number of disk operations of the first run.
 fn case(seed: u64, cut_at: Option<u64>, totals: &Totals) -> u64 {
     let random = &mut Random::new(seed);
@@ -55,7 +55,7 @@ fn case(seed: u64, cut_at: Option<u64>, totals: &Totals) -> u64 {
         _ => {}
     }
     if faults != Faults::default() {
-        // With disk faults, give the log a large memory buffer: when the buffer is full, the log
+        // With disk faults, give the WAL a large memory buffer: when the buffer is full, the WAL
         // deliberately drops records.
         options.tail_bytes_max = 1 << 20;
     }
@@ -142,7 +142,8 @@ fn no_power_cut_loses_invents_or_reorders_anything() {
         }
     });
     println!("{cases} cases: {totals:?}");
-    let (cuts, thinned) = (totals.cuts.into_inner(), totals.thinned.into_inner());
+    let cuts = totals.cuts.into_inner();
+    let thinned = totals.thinned.into_inner();
     assert!(cuts > 20 * cases, "{cuts} power cuts only");
     assert!(thinned > cases, "{thinned} segments made smaller only");
 }

@@ -1,4 +1,4 @@
-//! Runs a log with its driver and a reader across restarts, and compares what is read with what was
+//! Runs a WAL with its driver and a reader across restarts, and compares what is read with what was
 //! appended.
 
 use super::disk::TestDisk;
@@ -29,7 +29,7 @@ pub(super) fn dir() -> PathBuf {
     shard_dir(Path::new("/data"), 0)
 }
 
-/// Tracks the records that were appended, synced and received over all runs of a log.
+/// Tracks the records that were appended, synced and received over all runs of a WAL.
 pub(super) struct Model {
     sources: Vec<Source>,
     /// Generators of the records for a second endpoint, which acknowledges them at once.
@@ -38,7 +38,7 @@ pub(super) struct Model {
     pub(super) others_share: u32,
     /// How many records were appended; each is named by its number.
     pub(super) appended: u32,
-    /// Records that the log reported as synced.
+    /// Records that the WAL reported as synced.
     promised: BTreeSet<u32>,
     pub(super) received: BTreeSet<u32>,
     /// Records received more than once.
@@ -81,10 +81,10 @@ impl Model {
     }
 }
 
-/// One run of a log, from its start to a stop or a power cut.
+/// One run of a WAL, from its start to a stop or a power cut.
 pub(super) struct Run {
     pub(super) disk: TestDisk,
-    pub(super) log: Rc<RefCell<ShardLog>>,
+    pub(super) wal: Rc<RefCell<ShardLog>>,
     pub(super) driver: Driver<TestDisk>,
     running: Pin<Box<dyn Future<Output = ()>>>,
     ended: bool,
@@ -92,7 +92,7 @@ pub(super) struct Run {
     /// The reader's position, once the cursors are loaded.
     from: Option<Position>,
     last_received: Option<u32>,
-    /// The reader has reached the end of the log.
+    /// The reader has reached the end of the WAL.
     at_end: bool,
     /// Numbers and positions of this run's records.
     places: Vec<(u32, Position)>,
@@ -108,13 +108,13 @@ impl Run {
             Err(_) if disk.is_cut() => return None,
             Err(error) => panic!("{error}"),
         };
-        let log = Rc::new(RefCell::new(ShardLog::new(options, first_segment)));
+        let wal = Rc::new(RefCell::new(ShardLog::new(options, first_segment)));
         let driver_options = super::files::options(&dir, first_segment, sync);
-        let driver = Driver::over(disk.clone(), log.clone(), driver_options);
+        let driver = Driver::over(disk.clone(), wal.clone(), driver_options);
         let task = driver.clone();
         Some(Self {
             disk: disk.clone(),
-            log,
+            wal,
             driver,
             running: Box::pin(async move { task.run().await }),
             ended: false,
@@ -130,7 +130,7 @@ impl Run {
     /// Starts a run and waits for its recovery.
     pub(super) fn recovered(disk: &TestDisk, sync: SyncPolicy, options: LogOptions) -> Self {
         let mut run = Run::start(disk, sync, options).expect("power stays");
-        run.until("recovered", |run| run.log.borrow().adopted());
+        run.until("recovered", |run| run.wal.borrow().adopted());
         run
     }
 
@@ -139,7 +139,7 @@ impl Run {
             let number = model.appended;
             model.appended += 1;
             let scrape = model.source(number).scrape(number);
-            let position = self.log.borrow_mut().append(scrape, now_ms());
+            let position = self.wal.borrow_mut().append(scrape, now_ms());
             if let Some((_, before)) = self.places.last() {
                 assert!(*before < position, "places rise");
             }
@@ -149,13 +149,13 @@ impl Run {
 
     /// Reads up to `count` records and optionally acknowledges them.
     pub(super) fn receive(&mut self, model: &mut Model, count: u64, acknowledges: bool) {
-        let mut log = self.log.borrow_mut();
+        let mut wal = self.wal.borrow_mut();
         let mut from = match self.from {
             Some(from) => from,
-            None if log.adopted() => {
-                let begin = log.begin();
-                log.cursors_mut().configure(["e", "o"], begin, now_ms());
-                let mark = log.cursors().get("e").unwrap().low_water;
+            None if wal.adopted() => {
+                let begin = wal.begin();
+                wal.cursors_mut().configure(["e", "o"], begin, now_ms());
+                let mark = wal.cursors().get("e").unwrap().low_water;
                 assert!(
                     model.saved <= Some(mark),
                     "{mark:?} was recovered, but {:?} had been saved",
@@ -167,7 +167,7 @@ impl Run {
         };
         self.at_end = false;
         for _ in 0..count {
-            match self.reader.over(&log).next(from) {
+            match self.reader.over(&wal).next(from) {
                 Next::Record(entry) => {
                     let number = u32::try_from(entry.scrape.timestamp_ms).unwrap();
                     assert!(number < model.appended, "nobody appended {number}");
@@ -203,9 +203,9 @@ impl Run {
         } else {
             Position::default()
         };
-        log.cursors_mut().advance("e", low_water, from);
-        let end = log.end();
-        log.cursors_mut().advance("o", end, end);
+        wal.cursors_mut().advance("e", low_water, from);
+        let end = wal.end();
+        wal.cursors_mut().advance("o", end, end);
         self.from = Some(from);
     }
 
@@ -223,9 +223,9 @@ impl Run {
     }
 
     fn note_saved(&mut self) {
-        let log = self.log.borrow();
-        if !log.cursors().dirty()
-            && let Some(cursor) = log.cursors().get("e")
+        let wal = self.wal.borrow();
+        if !wal.cursors().dirty()
+            && let Some(cursor) = wal.cursors().get("e")
             && !self.disk.is_cut()
         {
             self.saved = Some(cursor.low_water);
@@ -245,7 +245,7 @@ impl Run {
     }
 
     pub(super) fn stats(&self) -> LogStats {
-        self.log.borrow().stats()
+        self.wal.borrow().stats()
     }
 
     /// The segment number and offset of each record appended in this run.
@@ -263,12 +263,12 @@ impl Run {
 
     /// Ends the run as a crash would, and notes in the model which records are synced.
     pub(super) fn crash(self, model: &mut Model) {
-        let log = self.log.borrow();
-        let synced = log.synced_end();
+        let wal = self.wal.borrow();
+        let synced = wal.synced_end();
         let promised = self
             .places
             .iter()
-            .filter(|(number, place)| !model.is_other(*number) && log.place_of(*place) < synced);
+            .filter(|(number, place)| !model.is_other(*number) && wal.place_of(*place) < synced);
         let promised: Vec<u32> = promised.map(|(number, _)| *number).collect();
         model.promised.extend(promised);
         model.saved = model.saved.max(self.saved);
@@ -296,7 +296,8 @@ pub(super) fn live(
     mut faults: Faults,
 ) {
     let deaf_until = random.below(2) * random.below(turns as u64);
-    let (fails_from, fails_until) = (turns / 5, turns * 3 / 4);
+    let fails_from = turns / 5;
+    let fails_until = turns * 3 / 4;
     for turn in 0..turns {
         if turn == fails_from {
             faults.space_bytes = faults.space_bytes.map(|more| run.disk.used_bytes() + more);
@@ -306,7 +307,8 @@ pub(super) fn live(
         }
         run.append(model, random.below(4) as u32);
         if turn as u64 >= deaf_until {
-            let (count, acknowledges) = (random.below(6), !random.one_in(3));
+            let count = random.below(6);
+            let acknowledges = !random.one_in(3);
             run.receive(model, count, acknowledges);
         } else if model.others_share > 0 {
             // Receive nothing: the endpoint being checked is down, and only the second endpoint

@@ -21,7 +21,8 @@ fn scrape(run: &mut Run, model: &mut Model, seconds: u32, is_up: bool) {
 }
 
 fn acknowledged_for(seconds: u32, seed: u64) -> (TestDisk, Model, Run) {
-    let (disk, mut model) = (TestDisk::new(seed), Model::new());
+    let disk = TestDisk::new(seed);
+    let mut model = Model::new();
     let mut run = Run::recovered(&disk, SyncPolicy::default(), LogOptions::default());
     scrape(&mut run, &mut model, seconds, true);
     (disk, model, run)
@@ -30,7 +31,8 @@ fn acknowledged_for(seconds: u32, seed: u64) -> (TestDisk, Model, Run) {
 #[test]
 fn acknowledged_records_are_written_four_times_a_second_and_synced_every_ten() {
     let (disk, mut model, mut run) = acknowledged_for(12, 1);
-    let (syncs, operations) = (run.stats().syncs, disk.operations());
+    let syncs = run.stats().syncs;
+    let operations = disk.operations();
     scrape(&mut run, &mut model, 30, true);
     assert_eq!(run.stats().syncs - syncs, 3);
     // Writes of records and cursors, and syncs of both.
@@ -41,9 +43,9 @@ fn acknowledged_records_are_written_four_times_a_second_and_synced_every_ten() {
 fn nothing_is_sent_again_after_a_kill_although_the_cursors_are_unsynced() {
     let (disk, mut model, mut run) = acknowledged_for(15, 2);
     run.until("the cursors are written", |run| {
-        !run.log.borrow().cursors().is_unwritten()
+        !run.wal.borrow().cursors().is_unwritten()
     });
-    assert!(run.log.borrow().cursors().dirty());
+    assert!(run.wal.borrow().cursors().dirty());
     run.crash(&mut model);
     drain(&disk.after_kill(), &mut model, SyncPolicy::default());
     assert_eq!(model.again, 0);
@@ -79,12 +81,12 @@ fn a_power_cut_early_in_an_outage_loses_only_the_last_two_seconds() {
 #[test]
 fn acknowledged_records_that_aggregation_needs_are_synced_within_two_seconds() {
     let (_, mut model, mut run) = acknowledged_for(11, 3);
-    let open_interval = run.log.borrow().end();
-    run.log.borrow_mut().keep_from(Some(open_interval));
+    let open_interval = run.wal.borrow().end();
+    run.wal.borrow_mut().keep_from(Some(open_interval));
     for _ in 0..10 {
-        let end = run.log.borrow().end();
+        let end = run.wal.borrow().end();
         scrape(&mut run, &mut model, 2, true);
-        assert!(run.log.borrow().synced_end() >= end);
+        assert!(run.wal.borrow().synced_end() >= end);
     }
 }
 
@@ -102,7 +104,7 @@ fn a_power_cut_sends_at_most_ten_seconds_again() {
 fn a_power_cut_just_after_a_kill_leaves_the_cursors_that_were_synced() {
     for operation in 1..=20 {
         let (disk, mut model, run) = acknowledged_for(14, operation);
-        assert!(run.log.borrow().cursors().dirty());
+        assert!(run.wal.borrow().cursors().dirty());
         let disk = disk.after_kill();
         let mut run = Run::recovered(&disk, SyncPolicy::default(), LogOptions::default());
         disk.cut_at(disk.operations() + operation);
@@ -117,29 +119,28 @@ fn a_power_cut_just_after_a_kill_leaves_the_cursors_that_were_synced() {
 }
 
 #[test]
-fn cursors_are_synced_while_the_log_cannot_be_written() {
+fn cursors_are_synced_while_the_wal_cannot_be_written() {
     let (disk, mut model, mut run) = acknowledged_for(12, 4);
     disk.set_faults(Faults {
         space_bytes: Some(0),
         ..Faults::default()
     });
     scrape(&mut run, &mut model, 20, true);
-    assert!(run.log.borrow().suspended());
+    assert!(run.wal.borrow().suspended());
     run.until("the cursors are synced", |run| {
-        let log = run.log.borrow();
-        log.suspended() && !log.cursors().dirty()
+        let wal = run.wal.borrow();
+        wal.suspended() && !wal.cursors().dirty()
     });
 }
 
 #[test]
 fn a_write_that_hangs_is_reported_and_loses_nothing() {
     let (disk, mut model, mut run) = acknowledged_for(2, 5);
-    let (second, is_stalled) = (Duration::from_secs(1), |run: &Run| {
-        run.log.borrow().is_stalled()
-    });
+    let second = Duration::from_secs(1);
+    let is_stalled = |run: &Run| run.wal.borrow().is_stalled();
     // The disk completes an operation only while the driver is polled.
-    while run.log.borrow().written_end() == run.log.borrow().end()
-        || run.log.borrow().pending_bytes() > 0
+    while run.wal.borrow().written_end() == run.wal.borrow().end()
+        || run.wal.borrow().pending_bytes() > 0
     {
         run.append(&mut model, 1);
         run.turn(second, 1);

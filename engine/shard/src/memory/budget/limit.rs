@@ -3,7 +3,7 @@
 //! Source of the formats: the kernel's `Documentation/admin-guide/cgroup-v2.rst` and
 //! `cgroup-v1/memory.rst`.
 
-use crate::cgroup::{Cgroups, Read};
+use crate::cgroup::{Cgroups, ReadFile};
 use std::fmt;
 use std::path::Path;
 
@@ -54,7 +54,7 @@ impl fmt::Display for Limit {
 }
 
 impl Limit {
-    pub(super) fn find(cgroups: &Cgroups, read: Read<'_>) -> Self {
+    pub(super) fn find(cgroups: &Cgroups, read: ReadFile<'_>) -> Self {
         let found = [
             (of_host(read), Source::Host),
             (of_cgroup(cgroups, read), Source::Cgroup),
@@ -69,14 +69,14 @@ impl Limit {
 }
 
 /// The pages that count towards a limit, from the text of `/proc/self/statm`. Those mapped from
-/// files, such as the program's, count only if the limit `is_given`: the kernel drops them before
-/// it ends a process, and may have charged them to another cgroup.
+/// files, such as the program's, count only if the limit was set by the flag (`is_given`): the
+/// kernel drops them before it ends a process, and may have charged them to another cgroup.
 pub(super) fn counted_pages(statm: &str, is_given: bool) -> Option<u64> {
     let field = |index| statm.split(' ').nth(index)?.parse::<u64>().ok();
     field(1)?.checked_sub(if is_given { 0 } else { field(2)? })
 }
 
-fn of_host(read: Read<'_>) -> Option<u64> {
+fn of_host(read: ReadFile<'_>) -> Option<u64> {
     let text = read(Path::new("/proc/meminfo"))?;
     let total = text
         .lines()
@@ -86,7 +86,7 @@ fn of_host(read: Read<'_>) -> Option<u64> {
 }
 
 /// The lowest limit of the process' cgroups and of all above them that are visible.
-fn of_cgroup(cgroups: &Cgroups, read: Read<'_>) -> Option<u64> {
+fn of_cgroup(cgroups: &Cgroups, read: ReadFile<'_>) -> Option<u64> {
     // Above `memory.high` the kernel stalls the process, which misses scrapes too.
     let names = ["memory.max", "memory.high", "memory.limit_in_bytes"];
     let folders = cgroups.folders("memory", read);

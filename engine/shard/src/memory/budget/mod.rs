@@ -8,12 +8,12 @@
 mod ledger;
 mod limit;
 
-pub(crate) use ledger::Owner;
+pub(crate) use ledger::ClaimOwner;
 pub use limit::{Limit, Source};
 
 use crate::cgroup::{Cgroups, find_in_files};
-use ledger::Ledger;
-use ringscrape_scrape::Need;
+use ledger::ClaimLedger;
+use ringscrape_scrape::MemoryNeed;
 use std::fs::File;
 use std::os::unix::fs::FileExt;
 use std::sync::atomic::AtomicU64;
@@ -22,21 +22,22 @@ use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 
 /// What to do when the budget is short.
 pub const REMEDY: &str = "give the process more memory (the container's limit, or --memory.limit)";
-/// A claim is granted for this share more than it asks for, so that it asks rarely.
-const AHEAD_ONE_IN: u64 = 8;
+/// A claim is granted with `1 / HEADROOM_DIVISOR` more than it needs, so that it rarely has to be
+/// raised.
+const HEADROOM_DIVISOR: u64 = 8;
 
 /// The memory budget of all shards and the control loop.
 #[derive(Debug)]
 pub struct Budget {
     /// The limit of `--memory.limit`.
-    given_bytes: OnceLock<u64>,
-    ledger: Mutex<Ledger>,
-    /// A copy of `Ledger::refusals` that shards can watch without the lock.
+    configured_bytes: OnceLock<u64>,
+    ledger: Mutex<ClaimLedger>,
+    /// A copy of `ClaimLedger::refusals` that shards can watch without the lock.
     refusals: AtomicU64,
     targets_refused: AtomicU64,
     cgroups: Cgroups,
-    /// The file stays open, so that it can be read when no descriptor is left. It counts pages of
-    /// the given size.
+    /// `/proc/self/statm`, and the size of the pages that it counts. The file stays open, so that
+    /// it can be read when no descriptor is left.
     statm: Option<(File, u64)>,
 }
 
@@ -45,8 +46,8 @@ impl Default for Budget {
         let cgroups = Cgroups::mounted();
         let statm = File::open("/proc/self/statm").ok();
         Self {
-            given_bytes: OnceLock::new(),
-            ledger: Mutex::new(Ledger::new(find_limit(&cgroups).0)),
+            configured_bytes: OnceLock::new(),
+            ledger: Mutex::new(ClaimLedger::new(find_limit(&cgroups).0)),
             refusals: AtomicU64::new(0),
             targets_refused: AtomicU64::new(0),
             cgroups,
@@ -58,20 +59,21 @@ impl Default for Budget {
 impl Budget {
     /// Sets the limit of the process, instead of finding it. Only the first call counts.
     pub fn set_limit(&self, bytes: u64) {
-        let (bytes, source) = (*self.given_bytes.get_or_init(|| bytes), Source::Flag);
+        let bytes = *self.configured_bytes.get_or_init(|| bytes);
+        let source = Source::Flag;
         self.ledger().limit = Limit { bytes, source };
     }
 
     /// Finds the limit again, because that of a container can change while it runs.
     pub(crate) fn refresh_limit(&self) {
-        if self.given_bytes.get().is_none()
+        if self.configured_bytes.get().is_none()
             && let (limit, true) = find_limit(&self.cgroups)
         {
             self.ledger().limit = limit;
         }
     }
 
-    pub(super) fn ledger(&self) -> MutexGuard<'_, Ledger> {
+    pub(super) fn ledger(&self) -> MutexGuard<'_, ClaimLedger> {
         self.ledger.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
@@ -87,19 +89,20 @@ impl Budget {
 
     /// The resident memory at which the budget is full.
     pub fn full_bytes(&self) -> u64 {
-        self.ledger().room_bytes(0)
+        self.ledger().free_bytes(0)
     }
 
-    /// How many more bytes may be taken for good. The buffers of running scrapes count as free.
-    pub(crate) fn room_bytes(&self) -> u64 {
+    /// How many more bytes may be allocated for long-lived data. The buffers of running scrapes
+    /// count as free.
+    pub(crate) fn free_bytes(&self) -> u64 {
         let resident_bytes = self.resident_bytes();
-        self.ledger().room_bytes(resident_bytes)
+        self.ledger().free_bytes(resident_bytes)
     }
 
     /// How many bytes the new targets of one discovery update may take.
-    pub fn target_room_bytes(&self) -> u64 {
+    pub fn target_free_bytes(&self) -> u64 {
         let resident_bytes = self.resident_bytes();
-        self.ledger().target_room_bytes(resident_bytes)
+        self.ledger().target_free_bytes(resident_bytes)
     }
 
     /// The number of discovered targets that are left out for lack of memory.
@@ -123,7 +126,7 @@ impl Budget {
             let mut buffer = [0; 128];
             let len = file.read_at(&mut buffer, 0).ok()?;
             let statm = str::from_utf8(&buffer[..len]).ok()?;
-            Some(limit::counted_pages(statm, self.given_bytes.get().is_some())? * page_bytes)
+            Some(limit::counted_pages(statm, self.configured_bytes.get().is_some())? * page_bytes)
         };
         self.statm.as_ref().and_then(read).unwrap_or(0)
     }
@@ -137,18 +140,18 @@ fn find_limit(cgroups: &Cgroups) -> (Limit, bool) {
 
 /// The memory that one running scrape may use. Dropping it gives the memory back.
 #[derive(Debug)]
-pub(crate) struct Claim {
+pub(crate) struct MemoryClaim {
     /// Set once the claim is in the ledger.
-    owner: Option<(Owner, Arc<Budget>)>,
+    owner: Option<(ClaimOwner, Arc<Budget>)>,
     granted_bytes: u64,
     /// See `TargetEntry::usual_bytes`.
     usual_bytes: u64,
-    /// The most that was asked for.
+    /// The most memory that the scrape has needed so far.
     pub(crate) peak_bytes: u64,
     pub(crate) is_refused: bool,
 }
 
-impl Claim {
+impl MemoryClaim {
     pub(crate) fn new(usual_bytes: u64) -> Self {
         Self {
             owner: None,
@@ -159,29 +162,37 @@ impl Claim {
         }
     }
 
-    /// Whether the scrape may have what it needs. Up to `unasked_bytes` are always granted.
+    /// Whether the scrape may use the memory that it needs. Up to `unclaimed_bytes_max` are granted
+    /// without asking the budget.
     #[inline]
-    pub(crate) fn covers(
+    pub(crate) fn allows(
         &mut self,
         budget: &Arc<Budget>,
-        need: Need,
-        owner: Owner,
-        unasked_bytes: u64,
+        need: MemoryNeed,
+        owner: ClaimOwner,
+        unclaimed_bytes_max: u64,
     ) -> bool {
         self.peak_bytes = self.peak_bytes.max(need.peak_bytes() as u64);
-        if self.peak_bytes > self.granted_bytes.max(unasked_bytes) && !self.is_refused {
-            self.ask(budget, need, owner, unasked_bytes);
+        if self.peak_bytes > self.granted_bytes.max(unclaimed_bytes_max) && !self.is_refused {
+            self.raise(budget, need, owner, unclaimed_bytes_max);
         }
         !self.is_refused
     }
 
     #[cold]
-    fn ask(&mut self, budget: &Arc<Budget>, need: Need, owner: Owner, unasked_bytes: u64) {
+    fn raise(
+        &mut self,
+        budget: &Arc<Budget>,
+        need: MemoryNeed,
+        owner: ClaimOwner,
+        unclaimed_bytes_max: u64,
+    ) {
         self.owner = Some((owner, budget.clone()));
-        self.granted_bytes = self.peak_bytes + unasked_bytes.max(self.peak_bytes / AHEAD_ONE_IN);
+        self.granted_bytes =
+            self.peak_bytes + unclaimed_bytes_max.max(self.peak_bytes / HEADROOM_DIVISOR);
         let resident_bytes = budget.resident_bytes();
         let mut ledger = budget.ledger();
-        let now_bytes = need.now_bytes as u64;
+        let now_bytes = need.current_bytes as u64;
         self.is_refused = !match self.peak_bytes <= self.usual_bytes {
             true => ledger.claim_usual(owner, now_bytes, self.granted_bytes, resident_bytes),
             false => ledger.claim(owner, now_bytes, self.granted_bytes, resident_bytes),
@@ -189,17 +200,17 @@ impl Claim {
         budget.refusals.store(ledger.refusals, Relaxed);
     }
 
-    /// Marks the body as complete. Returns false if the claim has been refused meanwhile; otherwise
-    /// it no longer can be.
-    pub(crate) fn settle(&mut self) -> bool {
+    /// Marks the body as complete, after which the claim cannot be refused. Returns false if it has
+    /// been refused already.
+    pub(crate) fn commit(&mut self) -> bool {
         if let Some((owner, budget)) = &self.owner {
-            self.is_refused |= !budget.ledger().settle(*owner);
+            self.is_refused |= !budget.ledger().commit(*owner);
         }
         !self.is_refused
     }
 }
 
-impl Drop for Claim {
+impl Drop for MemoryClaim {
     fn drop(&mut self) {
         if let Some((owner, budget)) = &self.owner {
             budget.ledger().release(*owner);

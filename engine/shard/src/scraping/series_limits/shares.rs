@@ -1,14 +1,15 @@
-//! Shares out a budget of series among targets, from what all of them want.
+//! Divides a budget of series among targets, by how many series each wants.
 //!
-//! If they want more than the budget, there is a level: the most series that one target may have,
-//! such that all fit. Targets below it get all that they want, so a flood costs only the targets
-//! that have it. Each node computes the same level from the same counts, and no node leads.
+//! If they want more than the budget, there is a *level*: the most series that one target may have,
+//! such that all fit. Targets below the level get all that they want, so a flood of series affects
+//! only the targets that expose it. Each node computes the same level from the same counts, without
+//! a leader.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 
-/// Series that have a place lose it only if the level has been lower for this many rounds. While a
-/// target moves, two nodes may count it.
+/// Admitted series are evicted only if the level has been lower for this many rounds, because two
+/// nodes may both count a target while it moves.
 const TRIM_ROUNDS: usize = 7;
 
 /// For each number of series, how many targets want that many.
@@ -19,31 +20,33 @@ pub type Demand = BTreeMap<u32, u64>;
 pub struct Allowance {
     /// The series that the targets of all nodes want.
     pub wanted: u64,
-    /// No target grows beyond this.
+    /// A target is admitted no new series beyond this number.
     level: u32,
-    /// No target stays above this.
-    trim: u32,
+    /// A target with more series than this loses the excess.
+    trim_level: u32,
     /// The series that the node's targets may add beyond what they wanted at the last round.
-    room: AtomicU64,
+    spare_series: AtomicU64,
 }
 
 impl Allowance {
     /// The allowance before the first round.
     pub(super) fn initial(budget: u64) -> Self {
-        Levels::default().next(budget, &Demand::new(), 1)
+        LevelHistory::default().next(budget, &Demand::new(), 1)
     }
 
-    /// The most series for a target that has `held` and was counted with `counted`.
+    /// The most series that a target may have, if it has `held` now and wanted `counted` in the
+    /// last round.
     pub(super) fn share(&self, held: u32, counted: u32) -> u32 {
-        let grown = u64::from(held.max(counted)).saturating_add(self.room.load(Relaxed));
-        held.min(self.trim).max(grown.min(self.level.into()) as u32)
+        let grown = u64::from(held.max(counted)).saturating_add(self.spare_series.load(Relaxed));
+        held.min(self.trim_level)
+            .max(grown.min(self.level.into()) as u32)
     }
 
     /// Records that a target has added `series` that were not counted.
     pub(super) fn take(&self, series: u32) {
-        let less = |room: u64| Some(room.saturating_sub(series.into()));
-        // The closure never declines.
-        let _ = self.room.fetch_update(Relaxed, Relaxed, less);
+        let less = |capacity: u64| Some(capacity.saturating_sub(series.into()));
+        // The update cannot fail, because the closure always returns `Some`.
+        let _ = self.spare_series.fetch_update(Relaxed, Relaxed, less);
     }
 
     pub(super) fn level(&self) -> u32 {
@@ -53,9 +56,9 @@ impl Allowance {
 
 /// The levels of one budget in the last rounds.
 #[derive(Debug, Default)]
-pub struct Levels(VecDeque<u32>);
+pub struct LevelHistory(VecDeque<u32>);
 
-impl Levels {
+impl LevelHistory {
     /// Concludes a round in which the targets on `nodes` nodes wanted `demand`.
     pub fn next(&mut self, budget: u64, demand: &Demand, nodes: usize) -> Allowance {
         let (level, free) = level(budget, demand);
@@ -69,14 +72,16 @@ impl Levels {
         Allowance {
             wanted: sizes.fold(0, u64::saturating_add),
             level,
-            trim: highest.filter(|_| has_all_rounds).unwrap_or(u32::MAX),
-            // Twice an even part, because nodes do not grow evenly.
-            room: AtomicU64::new(free.min(free.div_ceil(nodes as u64).saturating_mul(2))),
+            trim_level: highest.filter(|_| has_all_rounds).unwrap_or(u32::MAX),
+            // Each node gets twice an equal share of the free series, because nodes do not grow
+            // evenly.
+            spare_series: AtomicU64::new(free.min(free.div_ceil(nodes as u64).saturating_mul(2))),
         }
     }
 }
 
-/// The level, or `u32::MAX` if all targets fit, and what is then left of the budget.
+/// Returns the level (`u32::MAX` if all targets fit), and how much of the budget is left at that
+/// level.
 fn level(budget: u64, demand: &Demand) -> (u32, u64) {
     let mut left = budget;
     let mut targets = demand.values().copied().fold(0, u64::saturating_add);
@@ -112,12 +117,12 @@ mod tests {
 
     #[test]
     fn targets_grow_into_the_free_part_only_once() {
-        let allowance = Levels::default().next(1_000, &Demand::from([(100, 7)]), 6);
+        let allowance = LevelHistory::default().next(1_000, &Demand::from([(100, 7)]), 6);
         assert_eq!(allowance.share(100, 100), 200);
         allowance.take(70);
         assert_eq!(allowance.share(0, 0), 30);
         allowance.take(70);
-        // What was counted or has a place needs no room.
+        // Series that were counted or are admitted need no spare capacity.
         assert_eq!(
             [allowance.share(0, 100), allowance.share(150, 0)],
             [100, 150]
@@ -126,11 +131,9 @@ mod tests {
 
     #[test]
     fn a_flood_stops_at_once_and_loses_places_only_if_it_lasts() {
-        let (calm, flood) = (
-            Demand::from([(100, 5)]),
-            Demand::from([(100, 4), (9_000, 1)]),
-        );
-        let mut levels = Levels::default();
+        let calm = Demand::from([(100, 5)]);
+        let flood = Demand::from([(100, 4), (9_000, 1)]);
+        let mut levels = LevelHistory::default();
         for _ in 0..2 {
             for _ in 1..TRIM_ROUNDS {
                 let allowance = levels.next(1_000, &flood, 1);
@@ -148,7 +151,10 @@ mod tests {
     fn absurd_counts_from_another_node_do_not_overflow() {
         let demand = Demand::from([(0, u64::MAX), (1, u64::MAX), (u32::MAX, u64::MAX)]);
         for budget in [1, u64::MAX] {
-            assert_eq!(Levels::default().next(budget, &demand, 2).wanted, u64::MAX);
+            assert_eq!(
+                LevelHistory::default().next(budget, &demand, 2).wanted,
+                u64::MAX
+            );
         }
     }
 }

@@ -16,13 +16,13 @@ fn a_target_takes_little_memory_before_its_first_scrape() {
         shard.scrapes.schedule(index);
         shard.at_once();
     }
-    assert!(!shard.entry().is_active());
+    assert!(!shard.entry().has_activity());
     assert!(size_of::<TargetEntry>() <= 88);
     assert!(size_of_val(&**shard.entry()) <= 200);
 }
 
 #[test]
-fn a_small_target_gives_up_its_labels_between_scrapes_and_stays_the_same_in_the_log() {
+fn a_small_target_gives_up_its_labels_between_scrapes_and_stays_the_same_in_the_wal() {
     let mut shard = Shard::new(0);
     let current_ms = current_ms(&shard);
     shard.assign("1h", slots(current_ms, None));

@@ -12,7 +12,7 @@ use crate::compat::Assignment;
 use crate::interface::{
     CompactAssignment, Ending, ForcedError, FromShard, OwnSlots, Removal, ShardIndex, Until,
 };
-use crate::memory::budget::Claim;
+use crate::memory::budget::MemoryClaim;
 use crate::scraping;
 use crate::targets::{Lifecycle, RunningScrape, TargetEntry};
 use ringscrape_config::Config;
@@ -41,9 +41,10 @@ struct Shard {
 impl Shard {
     fn new(standstill_ms: u64) -> Self {
         let (sender, reports) = mpsc::channel(2);
-        let log = Rc::new(RefCell::new(ShardLog::new(LogOptions::default(), 1)));
-        let (budget, shared) = (Arc::default(), Default::default());
-        let mut scrapes = Scrapes::new(0, log, sender, standstill_ms, budget, shared);
+        let wal = Rc::new(RefCell::new(ShardLog::new(LogOptions::default(), 1)));
+        let budget = Arc::default();
+        let shared = Default::default();
+        let mut scrapes = Scrapes::new(0, wal, sender, standstill_ms, budget, shared);
         let start = start_time();
         scrapes.now = start;
         Self {
@@ -92,17 +93,17 @@ impl Shard {
         until_ms
     }
 
-    /// Lets the target have a fetch that gets no answer, and times out in 10 s.
+    /// Lets the target have a fetch that gets no response, and times out in 10 s.
     fn begin_fetch(&mut self) {
         let now_ms = self.now_ms();
         self.scrapes.targets[0].running = Some(Box::new(RunningScrape {
             timestamp_ms: now_ms,
             started_us: self.start.monotonic_ns / 1_000,
-            checking_us: 0,
+            body_check_us: 0,
             reader: None,
-            claim: Claim::new(0),
+            claim: MemoryClaim::new(0),
             waits_for: None,
-            name: Default::default(),
+            lookup: Default::default(),
             body_start: Default::default(),
             replaced: Vec::new(),
         }));
@@ -111,10 +112,12 @@ impl Shard {
 
     /// Removes the target and stops. Returns the number of staleness markers.
     fn remove_and_stop(&mut self) -> u64 {
-        let (key, series) = (self.entry().target.key.0, Ending::Stale);
-        (self.scrapes).remove(&mut self.fetcher, &Removal { key, series });
+        let key = self.entry().target.key.0;
+        let series = Ending::Stale;
+        self.scrapes
+            .remove(&mut self.fetcher, &Removal { key, series });
         self.scrapes.end_removed(&mut self.fetcher);
-        self.scrapes.figures.stale_markers
+        self.scrapes.stats.stale_markers
     }
 
     fn entry(&self) -> &TargetEntry {
@@ -130,7 +133,7 @@ impl Shard {
     }
 
     fn scraped(&self) -> u64 {
-        self.scrapes.figures.scrapes.values().sum()
+        self.scrapes.stats.scrapes.values().sum()
     }
 
     fn handed_over(&mut self) -> Option<(Arc<str>, Vec<Arc<Scrape>>)> {
@@ -206,24 +209,25 @@ fn a_takeover_scrapes_the_current_slot_and_counts_those_before() {
     shard.assign("1h", own);
     shard.at_once();
     assert_eq!(shard.scraped(), 1);
-    let figures = &shard.scrapes.figures;
+    let stats = &shard.scrapes.stats;
     assert_eq!(
-        (figures.slots_missed_takeover, figures.slots_missed_late),
+        (stats.slots_missed_takeover, stats.slots_missed_late),
         (3, 0)
     );
     let after_ms = (shard.now_ms() - current_ms + 3 * HOUR_MS) as u64;
-    assert_eq!(figures.takeover.sum_us() / 1_000, after_ms);
+    assert_eq!(stats.takeover.sum_us() / 1_000, after_ms);
     shard.at(current_ms + 2 * HOUR_MS);
-    let figures = &shard.scrapes.figures;
-    assert_eq!(figures.takeover.histogram().len(), 1, "the first only");
-    assert_eq!(figures.slots_missed_takeover, 3);
+    let stats = &shard.scrapes.stats;
+    assert_eq!(stats.takeover.histogram().len(), 1, "the first only");
+    assert_eq!(stats.slots_missed_takeover, 3);
 }
 
 #[test]
 fn a_returning_target_catches_up_only_after_a_crash() {
     for after_crash in [false, true] {
         let mut shard = Shard::new(0);
-        let (now_ms, current_ms) = (shard.now_ms(), current_ms(&shard));
+        let now_ms = shard.now_ms();
+        let current_ms = current_ms(&shard);
         shard.assign("1h", slots(now_ms, None));
         shard.at_once();
         assert_eq!(shard.scraped(), 0, "the current slot is another node's");
@@ -258,9 +262,9 @@ fn a_target_is_handed_over_after_its_last_slot_and_dropped_when_ownership_ends()
     shard.at(until_ms + 1);
     assert_eq!(shard.scrapes.targets.len(), 0);
     assert_eq!(shard.scraped(), 1);
-    assert_eq!(shard.scrapes.figures.stale_markers, 0);
+    assert_eq!(shard.scrapes.stats.stale_markers, 0);
     assert!(shard.handed_over().is_none(), "once");
-    assert_eq!(shard.scrapes.figures.handovers_sent, 1);
+    assert_eq!(shard.scrapes.stats.handovers_sent, 1);
 }
 
 #[test]
@@ -276,7 +280,7 @@ fn a_leaving_target_resumes_when_reassigned() {
     assert_eq!(shard.scraped(), 1, "its slot was scraped");
     shard.at(until_ms + 1);
     assert_eq!(shard.scraped(), 2);
-    assert_eq!(shard.scrapes.figures.slots_missed_late, 0);
+    assert_eq!(shard.scrapes.stats.slots_missed_late, 0);
 }
 
 #[test]
@@ -295,7 +299,7 @@ fn a_replacement_goes_on_with_the_series_at_its_time() {
     shard.at(until_ms + 599_000);
     assert_eq!(shard.scraped(), 2);
     assert_eq!(shard.scrapes.targets[0].state().target().id, id);
-    assert_eq!(shard.scrapes.figures.slots_missed_late, 0);
+    assert_eq!(shard.scrapes.stats.slots_missed_late, 0);
     assert!(shard.handed_over().is_none());
 }
 
@@ -318,7 +322,8 @@ fn a_replacement_of_a_target_without_another_slot_goes_on_at_its_time() {
 #[test]
 fn a_replacement_that_is_due_is_not_lost_to_the_one_after_it() {
     let mut shard = Shard::new(0);
-    let (now_ms, current_ms) = (shard.now_ms(), current_ms(&shard));
+    let now_ms = shard.now_ms();
+    let current_ms = current_ms(&shard);
     let until = |at_ms| Some((at_ms, Ending::ContinuedElsewhere));
     shard.assign("1h", slots(current_ms, until(now_ms)));
     // Queue an assignment that is already due, as happens while the previous assignment's last
@@ -342,9 +347,9 @@ fn a_target_without_a_next_owner_gets_staleness_markers_unless_it_is_replaced() 
         };
         assert_eq!(stale_at_ms, (markers > 0).then_some(until_ms));
         shard.at(until_ms + HOUR_MS);
-        assert_eq!(shard.scrapes.figures.stale_markers, 0, "it may come back");
+        assert_eq!(shard.scrapes.stats.stale_markers, 0, "it may come back");
         shard.at(until_ms + 2 * HOUR_MS);
-        assert_eq!(shard.scrapes.figures.stale_markers, markers);
+        assert_eq!(shard.scrapes.stats.stale_markers, markers);
         assert_eq!(shard.scrapes.targets.len(), 0);
         assert_eq!(shard.scraped(), 1);
     }
@@ -365,7 +370,7 @@ fn with_rules_a_removed_target_gets_staleness_markers_here_only_if_its_handover_
         aggregation: {rules: [{match: up, interval: 1m, outputs: [sum]}]}}]";
     let config = Config::parse(Path::new("/r.yml"), text, &|_| None).unwrap();
     let mut rules = ringscrape_aggregation::Rules::default();
-    rules.apply(&config.remote_write, Default::default(), 0);
+    rules.apply(&config.endpoints(), Default::default(), 0);
     for (fails_first, comes_back, markers) in [
         (true, false, [5, 5]),
         (false, false, [0, 5]),
@@ -381,14 +386,14 @@ fn with_rules_a_removed_target_gets_staleness_markers_here_only_if_its_handover_
         let last = shard.handed_over().unwrap().1.remove(0);
         if fails_first {
             shard.scrapes.fail_handover(&last);
-            assert_eq!(shard.scrapes.figures.stale_markers, 0, "it still exists");
+            assert_eq!(shard.scrapes.stats.stale_markers, 0, "it still exists");
         }
         let at_removal = shard.remove_and_stop();
         if comes_back {
             shard.assign("1h", slots(until_ms, None));
         }
         shard.scrapes.fail_handover(&last);
-        assert_eq!([at_removal, shard.scrapes.figures.stale_markers], markers);
+        assert_eq!([at_removal, shard.scrapes.stats.stale_markers], markers);
     }
 }
 
@@ -399,13 +404,16 @@ fn a_target_that_is_back_by_its_next_slot_goes_on_from_its_own_handover() {
         let next_ms = shard.assign_last_slot(move_to("b"));
         shard.at_once();
         assert!(shard.handed_over().is_some());
-        let (key, series) = (shard.entry().target.key.0, Ending::ContinuedElsewhere);
-        (shard.scrapes).remove(&mut shard.fetcher, &Removal { key, series });
+        let key = shard.entry().target.key.0;
+        let series = Ending::ContinuedElsewhere;
+        shard
+            .scrapes
+            .remove(&mut shard.fetcher, &Removal { key, series });
         let back_ms = next_ms + slots_away * HOUR_MS;
         shard.assign("1h", slots(back_ms, None));
         shard.at(back_ms + 10);
         assert_eq!(
-            (shard.scraped(), shard.scrapes.figures.handovers_used),
+            (shard.scraped(), shard.scrapes.stats.handovers_used),
             (2, used)
         );
     }
@@ -417,7 +425,8 @@ fn inherited_series_with_timestamps_get_no_staleness_markers() {
     before.assign_last_slot(move_to("b"));
     before.at_once();
     let mut last = Scrape::clone(&before.handed_over().unwrap().1[0]);
-    let (automatic, timestamp_ms) = (last.layout.runs[0].clone(), last.timestamp_ms);
+    let automatic = last.layout.runs[0].clone();
+    let timestamp_ms = last.timestamp_ms;
     last.layout = Layout::new([automatic.clone(), automatic].into());
     last.values = vec![1.0; 10];
     last.sides = Some(Box::new(OptionalColumns {
@@ -443,11 +452,8 @@ fn no_scrape_starts_while_paused() {
     shard.scrapes.resume();
     shard.at(shard.now_ms() + 10);
     assert_eq!(shard.scraped(), 1, "its slot is current still");
-    let figures = &shard.scrapes.figures;
-    assert_eq!(
-        (figures.slots_missed_held, figures.slots_missed_late),
-        (2, 0)
-    );
+    let stats = &shard.scrapes.stats;
+    assert_eq!((stats.slots_missed_held, stats.slots_missed_late), (2, 0));
 }
 
 #[test]
@@ -465,7 +471,7 @@ fn slots_that_end_while_paused_are_counted() {
     shard.scrapes.resume();
     shard.at(current_ms + 3 * HOUR_MS + 10);
     assert_eq!(shard.scraped(), 0, "they are another's");
-    assert_eq!(shard.scrapes.figures.slots_missed_held, 2);
+    assert_eq!(shard.scrapes.stats.slots_missed_held, 2);
     assert_eq!(shard.scrapes.targets.len(), 0);
 }
 
@@ -511,22 +517,22 @@ fn a_handover_is_used_if_in_time_and_counted_if_late() {
     let scrape = handed(current_ms);
     shard.scrapes.receive_handovers(vec![scrape.clone()]);
     shard.assign("1h", slots(current_ms, None));
-    let figures = &shard.scrapes.figures;
-    assert_eq!((figures.handovers_used, figures.handovers_late), (0, 0));
+    let stats = &shard.scrapes.stats;
+    assert_eq!((stats.handovers_used, stats.handovers_late), (0, 0));
     // The handover is kept until the target's first scrape.
     shard.scrapes.expire_handovers(u64::MAX);
     shard.at_once();
-    assert_eq!(shard.scrapes.figures.handovers_used, 1);
+    assert_eq!(shard.scrapes.stats.handovers_used, 1);
     shard.scrapes.receive_handovers(vec![scrape.clone()]);
-    assert_eq!(shard.scrapes.figures.handovers_late, 1);
+    assert_eq!(shard.scrapes.stats.handovers_late, 1);
     // If its target is not assigned to the shard, a handover is kept for ten minutes.
     let mut idle = Shard::new(0);
     idle.scrapes.receive_handovers(vec![scrape]);
     let came_ms = idle.scrapes.now.monotonic_ns / 1_000_000;
     idle.scrapes.expire_handovers(came_ms + 599_999);
-    assert_eq!(idle.scrapes.figures.handovers_unused, 0);
+    assert_eq!(idle.scrapes.stats.handovers_unused, 0);
     idle.scrapes.expire_handovers(came_ms + 600_000);
-    assert_eq!(idle.scrapes.figures.handovers_unused, 1);
+    assert_eq!(idle.scrapes.stats.handovers_unused, 1);
 }
 
 #[test]
@@ -553,11 +559,12 @@ fn a_target_that_was_taken_away_goes_at_once() {
         key: shard.entry().target.key.0,
         series: Ending::ContinuedElsewhere,
     };
-    let (scrapes, fetcher) = (&mut shard.scrapes, &mut shard.fetcher);
+    let scrapes = &mut shard.scrapes;
+    let fetcher = &mut shard.fetcher;
     scrapes.remove(fetcher, &removal);
     assert_eq!(shard.scrapes.targets.len(), 0);
     shard.at(current_ms + 5 * HOUR_MS);
-    assert_eq!(shard.scrapes.figures.stale_markers, 0);
+    assert_eq!(shard.scrapes.stats.stale_markers, 0);
     assert!(shard.handed_over().is_none());
 }
 
@@ -588,18 +595,21 @@ fn the_largest_target_fails_when_memory_is_full() {
     let (index, _) = shard.scrapes.targets.add(assignment, now_ms);
     shard.scrapes.schedule(index);
     shard.scrapes.targets[index].held_bytes = 3 << 20;
-    shard.scrapes.account.fails_from_bytes = 3 << 20;
+    shard.scrapes.memory_account.eviction_threshold_bytes = 3 << 20;
     shard.at_once();
-    assert_eq!(shard.scrapes.figures.scrapes.get("memory_limit"), Some(&1));
+    assert_eq!(shard.scrapes.stats.scrapes.get("memory_limit"), Some(&1));
     let entry = shard.entry();
     assert!(
         entry
-            .trouble
+            .problems
             .last_error
             .contains("is the largest, with a body and series of 3.0 MiB")
     );
     assert_eq!(
-        (entry.held_bytes, shard.scrapes.account.fails_from_bytes),
+        (
+            entry.held_bytes,
+            shard.scrapes.memory_account.eviction_threshold_bytes
+        ),
         (0, u64::MAX)
     );
 }

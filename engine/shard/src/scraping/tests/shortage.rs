@@ -8,7 +8,7 @@ fn shard_with_waiting_target() -> (Shard, i64) {
     let mut shard = Shard::new(0);
     let slot_ms = current_ms(&shard);
     shard.assign("1h", slots(slot_ms, None));
-    shard.scrapes.starts.note_poll(true, 0);
+    shard.scrapes.start_queue.record_poll(true, 0);
     shard.at_once();
     assert_eq!((shard.scraped(), shard.scrapes.due_ms()), (0, 0));
     (shard, slot_ms)
@@ -19,9 +19,9 @@ fn the_slots_that_pass_while_a_target_waits_count_as_late() {
     let (mut shard, slot_ms) = shard_with_waiting_target();
     shard.at(slot_ms + 2 * HOUR_MS + 1);
     assert_eq!(shard.entry().last_scrape_ms(), Some(slot_ms + 2 * HOUR_MS));
-    let figures = &shard.scrapes.figures;
-    assert_eq!(figures.slots_missed_late, 2);
-    assert_eq!(figures.slots_missed_overrun, 0);
+    let stats = &shard.scrapes.stats;
+    assert_eq!(stats.slots_missed_late, 2);
+    assert_eq!(stats.slots_missed_overrun, 0);
     assert!(shard.scrapes.condition().is_short_of_cpu);
 }
 
@@ -77,7 +77,7 @@ fn a_target_that_is_to_move_while_it_waits_has_its_last_slot_scraped_or_counted(
         shard.assign("1h", slots(slot_ms, Some(until)));
         shard.at(shard.now_ms() + hours * HOUR_MS + 10);
         assert_eq!(shard.scraped(), scraped);
-        assert_eq!(shard.scrapes.figures.slots_missed_late, missed);
+        assert_eq!(shard.scrapes.stats.slots_missed_late, missed);
         assert_eq!(shard.handed_over().is_some(), scraped == 1);
         assert!(shard.entry().lifecycle.is_past_last_slot());
     }
@@ -98,6 +98,6 @@ fn only_a_scrape_that_is_longer_than_its_interval_overruns() {
             connection_reused: true,
         };
         shard.scrapes.finish(0, Ok(stats));
-        assert_eq!(shard.scrapes.figures.slots_missed_overrun > 0, is_overrun);
+        assert_eq!(shard.scrapes.stats.slots_missed_overrun > 0, is_overrun);
     }
 }

@@ -12,7 +12,7 @@ fn a_start_that_moves_earlier_takes_effect() {
     assert_eq!(shard.scraped(), 0);
     shard.at(next_ms + 1);
     assert_eq!(shard.scraped(), 1);
-    assert_eq!(shard.scrapes.figures.slots_missed_late, 0);
+    assert_eq!(shard.scrapes.stats.slots_missed_late, 0);
 }
 
 #[test]
@@ -83,7 +83,7 @@ fn a_last_slot_is_given_up_when_the_next_owners_first_is_nearer() {
         let (mut shard, last_ms) = late_shard();
         shard.at(last_ms + late_ms);
         assert_eq!(shard.scraped(), scraped);
-        assert_eq!(shard.scrapes.figures.slots_missed_late, 1 - scraped);
+        assert_eq!(shard.scrapes.stats.slots_missed_late, 1 - scraped);
         assert!(shard.entry().lifecycle.is_past_last_slot());
     }
 }
@@ -96,7 +96,7 @@ fn a_planned_return_does_not_cancel_a_late_last_slot() {
         shard.at(last_ms + hours * HOUR_MS + 20);
         assert_eq!(shard.scraped(), scraped, "after {hours} h");
     }
-    assert_eq!(shard.scrapes.figures.slots_missed_late, 0);
+    assert_eq!(shard.scrapes.stats.slots_missed_late, 0);
     let (to, scrapes) = shard.handed_over().unwrap();
     assert_eq!((&*to, scrapes.len()), ("b", 1));
     assert!(shard.handed_over().is_none());
@@ -112,7 +112,7 @@ fn a_return_during_a_pause_leaves_the_last_slot_to_be_scraped_or_counted() {
         shard.at(last_ms + hours * HOUR_MS + 30);
         shard.scrapes.resume();
         shard.at(last_ms + hours * HOUR_MS + 40);
-        let held = shard.scrapes.figures.slots_missed_held;
+        let held = shard.scrapes.stats.slots_missed_held;
         assert_eq!((shard.scraped(), held), (scraped, missed));
         shard.at(last_ms + 2 * HOUR_MS + 20);
         assert_eq!(shard.scraped(), scraped + 1);
@@ -135,7 +135,8 @@ fn a_crash_of_the_next_owner_does_not_cancel_a_late_last_slot() {
 #[test]
 fn a_late_last_slot_that_gives_way_to_two_assignments_is_counted() {
     let (mut shard, last_ms) = late_shard();
-    let (back_ms, next_ms) = (last_ms + 2 * HOUR_MS, last_ms + 3 * HOUR_MS);
+    let back_ms = last_ms + 2 * HOUR_MS;
+    let next_ms = last_ms + 3 * HOUR_MS;
     shard.assign(
         "1h",
         slots(back_ms, Some((next_ms, Ending::ContinuedElsewhere))),
@@ -145,13 +146,14 @@ fn a_late_last_slot_that_gives_way_to_two_assignments_is_counted() {
         shard.at(last_ms + hours * HOUR_MS + 20);
         assert_eq!(shard.scraped(), scraped, "after {hours} h");
     }
-    assert_eq!(shard.scrapes.figures.slots_missed_late, 1);
+    assert_eq!(shard.scrapes.stats.slots_missed_late, 1);
 }
 
 #[test]
 fn a_slot_that_ends_during_a_change_of_shards_is_made_up_unless_it_may_be_another_nodes() {
     for (after_ms, is_paused, missed) in [(200, false, 0), (200, true, 1), (60_000, false, 1)] {
-        let (mut old, mut new) = (Shard::new(0), Shard::new(0));
+        let mut old = Shard::new(0);
+        let mut new = Shard::new(0);
         let end_ms = current_ms(&old) + HOUR_MS;
         old.assign("1h", slots(end_ms - HOUR_MS, None));
         old.scrapes.is_paused = is_paused;
@@ -163,11 +165,8 @@ fn a_slot_that_ends_during_a_change_of_shards_is_made_up_unless_it_may_be_anothe
         }
         new.scrapes.resume();
         new.at(end_ms + after_ms + 20);
-        let figures = &new.scrapes.figures;
-        assert_eq!(
-            figures.slots_missed_late + figures.slots_missed_held,
-            missed
-        );
+        let stats = &new.scrapes.stats;
+        assert_eq!(stats.slots_missed_late + stats.slots_missed_held, missed);
         assert_eq!(new.scraped(), 2 - missed);
         assert_eq!(new.entry().last_scrape_ms(), Some(end_ms));
     }

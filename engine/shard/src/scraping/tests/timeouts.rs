@@ -14,7 +14,7 @@ fn a_body_gets_back_the_time_that_the_shard_spent_on_new_lines() {
         if has_body {
             shard.scrapes.head(0, Dialect::Text).unwrap();
         }
-        shard.scrapes.checking_us = own_s * 1_000_000;
+        shard.scrapes.body_check_us = own_s * 1_000_000;
         for (at_s, scraped) in [(timeout_s - 1, 0), (timeout_s + 1, 1)] {
             shard.at(now_ms + at_s * 1_000);
             assert_eq!(shard.scraped(), scraped, "{has_body} {own_s} {at_s}");

@@ -4,12 +4,12 @@
 //! several groups have is read once. Only the values of the targets' own labels are looked at for
 //! each target.
 
-use super::question::{By, Question, Stage};
+use super::request::{GroupBy, Question, Stage};
 use super::tally::{Counts, Tally};
-use crate::targets::recent::Recent;
+use crate::targets::recent::RecentScrapes;
 use ahash::AHashMap;
 use ringscrape_scrape::TargetState;
-use ringscrape_scrape::listing::{Fate, Label, RunKey, SeriesReader, SeriesRun};
+use ringscrape_scrape::listing::{Label, RunKey, SeriesReader, SeriesRun, SeriesStatus};
 use ringscrape_target::CompactTarget;
 use ringscrape_wal::definition::{self as wal, Id};
 use std::sync::Arc;
@@ -19,55 +19,57 @@ use xxhash_rust::xxh3::xxh3_64;
 const BATCH_TARGETS: usize = 4_096;
 const BATCH_RUNS: usize = 16_384;
 /// How many runs, series or targets one step deals with.
-const STEP: usize = 256;
-/// With more rows than this, only the higher half is kept.
+const STEP_ITEMS: usize = 256;
+/// With more rows than this, only the highest-ranking half is kept.
 const ROWS_MAX: usize = 16_384;
 
 /// A target with its last scrape.
 #[derive(Clone, Copy)]
-pub(crate) struct Scraped<'a> {
+pub(crate) struct ScrapedTarget<'a> {
     pub(crate) target: &'a Arc<CompactTarget>,
-    /// The labels that the series refer to, unless they were freed: see `logged_target`.
-    pub(crate) own: &'a Arc<wal::Target>,
-    pub(crate) logged: &'a wal::Layout,
+    /// The target's labels, which its series refer to. A placeholder if they were freed; see
+    /// `wal_target`.
+    pub(crate) labels: &'a Arc<wal::Target>,
+    pub(crate) layout: &'a wal::Layout,
     /// What is known of the body; `None` if another node has scraped it.
-    pub(crate) body: Option<(&'a TargetState, &'a Recent)>,
+    pub(crate) body: Option<(&'a TargetState, &'a RecentScrapes)>,
 }
 
 /// Equal for targets with the same series, apart from the values of their own labels.
 type LayoutKey = (Id, Option<Id>, u32);
 
-impl Scraped<'_> {
-    /// The target as the log has it. A small target does not keep that between its scrapes.
-    pub(crate) fn logged_target(&self) -> Arc<wal::Target> {
+impl ScrapedTarget<'_> {
+    /// The target as stored in the WAL. It is rebuilt for a small target, which frees it between
+    /// scrapes.
+    pub(crate) fn wal_target(&self) -> Arc<wal::Target> {
         let key = self.target.key.0;
-        match self.own.key == key {
-            true => self.own.clone(),
+        match self.labels.key == key {
+            true => self.labels.clone(),
             false => wal::Target::new(key, self.target.labels.to_pairs()),
         }
     }
 
     /// The body, if it has to be read for `stage` because the record may differ from it.
-    fn body_for(&self, stage: Stage) -> Option<(&TargetState, &Recent)> {
+    fn body_for(&self, stage: Stage) -> Option<(&TargetState, &RecentScrapes)> {
         self.body.filter(|(_, recent)| {
-            let automatic = || self.logged.runs.last().map_or(0, |run| run.to - run.from);
+            let automatic = || self.layout.runs.last().map_or(0, |run| run.to - run.from);
             let rules = &self.target.scrape_config.rules.metric_relabel_configs;
             stage == Stage::Before
-                && (!rules.is_empty() || self.logged.len - automatic() != recent.samples)
+                && (!rules.is_empty() || self.layout.len - automatic() != recent.samples)
         })
     }
 
-    /// Whether the series at `stage` are known. Another node's record has only those that the rules
-    /// have left.
-    pub(crate) fn knows(&self, stage: Stage) -> bool {
+    /// Whether the series at `stage` are known. A record from another node has only the series that
+    /// are left after metric relabelling.
+    pub(crate) fn has_series_at(&self, stage: Stage) -> bool {
         let rules = &self.target.scrape_config.rules.metric_relabel_configs;
         stage == Stage::After || self.body.is_some() || rules.is_empty()
     }
 
     fn layout_key(&self, stage: Stage) -> LayoutKey {
         match self.body_for(stage) {
-            Some((state, recent)) => (self.logged.id, state.exposed_id(), recent.samples),
-            None => (self.logged.id, None, 0),
+            Some((state, recent)) => (self.layout.id, state.exposed_id(), recent.samples),
+            None => (self.layout.id, None, 0),
         }
     }
 
@@ -75,63 +77,66 @@ impl Scraped<'_> {
     pub(crate) fn runs(&self, stage: Stage) -> Vec<SeriesRun> {
         match self.body_for(stage) {
             Some((state, recent)) => {
-                state.exposed_runs(self.logged, recent.samples, recent.is_up())
+                state.exposed_runs(self.layout, recent.samples, recent.is_up())
             }
-            None => SeriesRun::of_record(self.logged, self.body.map(|(state, _)| state)),
+            None => SeriesRun::of_record(self.layout, self.body.map(|(state, _)| state)),
         }
     }
 }
 
 /// The selected series of a run or a layout.
 #[derive(Default)]
-struct Found {
+struct SelectedSeries {
     counts: Counts,
-    /// How many of them have each of the target's labels. Empty if that is not asked for.
+    /// For each of the target's labels, how many of the series have it. Empty if the request does
+    /// not count labels.
     with_label: Vec<Counts>,
 }
 
 /// A run of series, with the number of the batch's targets that have it.
-struct Shared {
+struct SharedRun {
     run: SeriesRun,
     targets: u64,
-    /// One of those targets.
+    /// One of the targets that have the run.
     example: Arc<wal::Target>,
-    found: Found,
+    selected: SelectedSeries,
 }
 
 /// The targets that have one layout.
-struct Group {
-    /// Each with its labels, if they are counted.
+struct LayoutGroup {
+    /// The targets, each with its labels if the request counts labels.
     members: Vec<(Arc<CompactTarget>, Option<Arc<wal::Target>>)>,
     /// One of the targets. They all have labels of the same names.
     example: Arc<wal::Target>,
-    /// The runs that are not yet in `Census::shared`, and the places of the others there.
+    /// The runs that are not yet in `SeriesCounter::shared_runs`, and the indexes there of those
+    /// that are.
     runs: Vec<SeriesRun>,
-    places: Vec<usize>,
-    found: Found,
+    run_indexes: Vec<usize>,
+    selected: SelectedSeries,
 }
 
-/// The count of one shard.
+/// Counts the series of one shard for one request.
 #[derive(Default)]
-pub(crate) struct Census {
-    question: Question,
+pub(crate) struct SeriesCounter {
+    request: Question,
     pub(crate) tally: Tally,
     reader: SeriesReader,
-    groups: Vec<Group>,
+    groups: Vec<LayoutGroup>,
     group_of: AHashMap<LayoutKey, usize>,
-    shared: Vec<Shared>,
-    shared_of: AHashMap<RunKey, usize>,
+    shared_runs: Vec<SharedRun>,
+    run_index_of: AHashMap<RunKey, usize>,
     batch_targets: usize,
     batch_runs: usize,
-    /// How many groups have their runs in `shared`, and how many of those have been read.
+    /// How many groups have moved their runs to `shared_runs`, and how many of those runs have been
+    /// read.
     groups_split: usize,
     runs_read: usize,
 }
 
-impl Census {
-    pub(crate) fn new(question: Question) -> Self {
+impl SeriesCounter {
+    pub(crate) fn new(request: Question) -> Self {
         Self {
-            question,
+            request,
             ..Self::default()
         }
     }
@@ -141,10 +146,10 @@ impl Census {
         self.batch_targets >= BATCH_TARGETS || self.batch_runs >= BATCH_RUNS
     }
 
-    pub(crate) fn add(&mut self, scraped: Scraped<'_>) {
+    pub(crate) fn add(&mut self, scraped: ScrapedTarget<'_>) {
         let job = &scraped.target.scrape_config.job_name;
         if self
-            .question
+            .request
             .job
             .as_ref()
             .is_some_and(|wanted| wanted != job)
@@ -152,28 +157,28 @@ impl Census {
             return;
         }
         let is_hidden =
-            scraped.target.scrape_config.rules.is_stored() && !self.question.shows_stored;
-        if is_hidden && self.question.reads_labels() {
-            self.tally.hidden += u64::from(scraped.logged.len);
+            scraped.target.scrape_config.rules.is_stored() && !self.request.shows_stored;
+        if is_hidden && self.request.reads_labels() {
+            self.tally.hidden += u64::from(scraped.layout.len);
             return;
         }
-        let stage = self.question.stage;
-        let place = self.group_of.entry(scraped.layout_key(stage));
-        let place = *place.or_insert_with(|| {
+        let stage = self.request.stage;
+        let index = self.group_of.entry(scraped.layout_key(stage));
+        let index = *index.or_insert_with(|| {
             let runs = scraped.runs(stage);
             self.batch_runs += runs.len();
-            self.groups.push(Group {
+            self.groups.push(LayoutGroup {
                 members: Vec::new(),
-                example: scraped.logged_target(),
-                places: Vec::with_capacity(runs.len()),
+                example: scraped.wal_target(),
+                run_indexes: Vec::with_capacity(runs.len()),
                 runs,
-                found: Found::default(),
+                selected: SelectedSeries::default(),
             });
             self.groups.len() - 1
         });
-        let counts_labels = matches!(self.question.by, By::Label | By::Value);
-        let own = counts_labels.then(|| scraped.logged_target());
-        self.groups[place]
+        let counts_labels = matches!(self.request.by, GroupBy::Label | GroupBy::Value);
+        let own = counts_labels.then(|| scraped.wal_target());
+        self.groups[index]
             .members
             .push((scraped.target.clone(), own));
         self.batch_targets += 1;
@@ -182,20 +187,22 @@ impl Census {
     /// Does a part of the work on the targets that were added. Returns whether any is left.
     pub(crate) fn step(&mut self) -> bool {
         if self.tally.rows().len() > ROWS_MAX {
-            self.tally.prune(self.question.sort, ROWS_MAX / 2);
+            self.tally.prune(self.request.sort, ROWS_MAX / 2);
             self.tally.may_lack = true;
         } else if self.groups_split < self.groups.len() {
             self.split_group();
-        } else if self.runs_read < self.shared.len() {
+        } else if self.runs_read < self.shared_runs.len() {
             self.read_runs();
         } else if !self.groups.is_empty() {
             self.sum_group();
         } else {
             self.group_of.clear();
-            self.shared.clear();
-            self.shared_of.clear();
-            (self.batch_targets, self.batch_runs) = (0, 0);
-            (self.groups_split, self.runs_read) = (0, 0);
+            self.shared_runs.clear();
+            self.run_index_of.clear();
+            self.batch_targets = 0;
+            self.batch_runs = 0;
+            self.groups_split = 0;
+            self.runs_read = 0;
             return false;
         }
         true
@@ -203,47 +210,52 @@ impl Census {
 
     fn split_group(&mut self) {
         let group = &mut self.groups[self.groups_split];
-        for run in group.runs.drain(group.runs.len().saturating_sub(STEP)..) {
-            if !self.question.reads_labels() {
-                for (fate, series) in run.fates() {
-                    group.found.counts.count(fate, series.into());
+        for run in group
+            .runs
+            .drain(group.runs.len().saturating_sub(STEP_ITEMS)..)
+        {
+            if !self.request.reads_labels() {
+                for (fate, series) in run.status_counts() {
+                    group.selected.counts.count(fate, series.into());
                 }
                 continue;
             }
-            let place = *self.shared_of.entry(run.key()).or_insert_with(|| {
-                self.shared.push(Shared {
+            let index = *self.run_index_of.entry(run.key()).or_insert_with(|| {
+                self.shared_runs.push(SharedRun {
                     run,
                     targets: 0,
                     example: group.example.clone(),
-                    found: Found::default(),
+                    selected: SelectedSeries::default(),
                 });
-                self.shared.len() - 1
+                self.shared_runs.len() - 1
             });
-            self.shared[place].targets += group.members.len() as u64;
-            group.places.push(place);
+            self.shared_runs[index].targets += group.members.len() as u64;
+            group.run_indexes.push(index);
         }
         self.groups_split += usize::from(group.runs.is_empty());
     }
 
     fn read_runs(&mut self) {
-        let question = &self.question;
-        let mut rows = Rows::new(question, &mut self.tally);
-        let mut left = STEP;
+        let request = &self.request;
+        let mut rows = RowWriter::new(request, &mut self.tally);
+        let mut left = STEP_ITEMS;
         while left > 0
-            && let Some(shared) = self.shared.get_mut(self.runs_read)
+            && let Some(shared) = self.shared_runs.get_mut(self.runs_read)
         {
             self.runs_read += 1;
-            let [(_, some), (_, others)] = shared.run.fates();
+            let [(_, some), (_, others)] = shared.run.status_counts();
             left = left.saturating_sub(1 + (some + others) as usize);
-            let (found, own) = (&mut shared.found, &shared.example.labels);
-            let (metric, label) = (question.metric.as_deref(), question.label.as_deref());
-            let needs_labels = label.is_some() || question.by == By::Label;
+            let found = &mut shared.selected;
+            let own = &shared.example.labels;
+            let metric = request.metric.as_deref();
+            let label = request.label.as_deref();
+            let needs_labels = label.is_some() || request.by == GroupBy::Label;
             if !needs_labels || metric.is_some() && !shared.run.is_text() {
                 let mut counts = Counts::default();
                 self.reader.read_names(&shared.run, &mut |name, fate| {
                     if metric.is_none_or(|wanted| wanted.as_bytes() == name) {
                         counts.count(fate, 1);
-                        if !needs_labels && question.by == By::Metric {
+                        if !needs_labels && request.by == GroupBy::Metric {
                             rows.count(0, name, None, fate, shared.targets);
                         }
                     }
@@ -253,35 +265,37 @@ impl Census {
                     continue;
                 }
             }
-            if matches!(question.by, By::Label | By::Value) {
+            if matches!(request.by, GroupBy::Label | GroupBy::Value) {
                 found.with_label = vec![Counts::default(); own.len()];
             }
             let is_named = |label: Label<'_>, wanted: &str| match label {
                 Label::Own(name, _) => name == wanted.as_bytes(),
                 Label::OfTarget(at) => own
                     .get(usize::from(at))
-                    .is_some_and(|one| *one.0 == *wanted),
+                    .is_some_and(|pair| *pair.0 == *wanted),
             };
             self.reader.read(&shared.run, &mut |series, fate| {
                 if metric.is_some_and(|name| name.as_bytes() != series.metric())
-                    || label.is_some_and(|name| !series.clone().any(|one| is_named(one, name)))
+                    || label.is_some_and(|name| !series.clone().any(|label| is_named(label, name)))
                 {
                     return;
                 }
                 found.counts.count(fate, 1);
-                match question.by {
-                    By::Metric => rows.count(0, series.metric(), None, fate, shared.targets),
-                    By::Label | By::Value => series.enumerate().for_each(|(at, one)| match one {
-                        Label::Own(name, value) => {
-                            rows.label(at, name, value, fate, shared.targets)
-                        }
-                        Label::OfTarget(index) => {
-                            if let Some(counts) = found.with_label.get_mut(usize::from(index)) {
-                                counts.count(fate, 1);
+                match request.by {
+                    GroupBy::Metric => rows.count(0, series.metric(), None, fate, shared.targets),
+                    GroupBy::Label | GroupBy::Value => {
+                        series.enumerate().for_each(|(at, label)| match label {
+                            Label::Own(name, value) => {
+                                rows.label(at, name, value, fate, shared.targets)
                             }
-                        }
-                    }),
-                    By::Job | By::Target | By::Change => {}
+                            Label::OfTarget(index) => {
+                                if let Some(counts) = found.with_label.get_mut(usize::from(index)) {
+                                    counts.count(fate, 1);
+                                }
+                            }
+                        })
+                    }
+                    GroupBy::Job | GroupBy::Target | GroupBy::Change => {}
                 }
             });
         }
@@ -291,9 +305,9 @@ impl Census {
         let Some(group) = self.groups.last_mut() else {
             return;
         };
-        let sum = &mut group.found;
-        for place in group.places.drain(..) {
-            let found = &self.shared[place].found;
+        let sum = &mut group.selected;
+        for index in group.run_indexes.drain(..) {
+            let found = &self.shared_runs[index].selected;
             sum.counts.add(found.counts);
             let len = found.with_label.len().max(sum.with_label.len());
             sum.with_label.resize(len, Counts::default());
@@ -303,19 +317,27 @@ impl Census {
         if sum.counts.all() == 0 {
             group.members.clear();
         }
-        let mut rows = Rows::new(&self.question, &mut self.tally);
-        for (target, own) in (group.members).drain(group.members.len().saturating_sub(STEP)..) {
+        let mut rows = RowWriter::new(&self.request, &mut self.tally);
+        for (target, own) in group
+            .members
+            .drain(group.members.len().saturating_sub(STEP_ITEMS)..)
+        {
             rows.tally.total.add(sum.counts);
             rows.tally.targets += 1;
             let job = target.scrape_config.job_name.as_bytes();
-            match self.question.by {
-                By::Job => rows.add(xxh3_64(job), job, sum.counts),
-                By::Target => rows.add(target.key.0, b"", sum.counts),
+            match self.request.by {
+                GroupBy::Job => rows.add(xxh3_64(job), job, sum.counts),
+                GroupBy::Target => rows.add(target.key.0, b"", sum.counts),
                 _ => {}
             }
-            let labels = own.iter().flat_map(|own| &own.labels);
+            let labels = own.iter().flat_map(|target| &target.labels);
             for (at, ((name, value), counts)) in labels.zip(&sum.with_label).enumerate() {
-                let fates = [Fate::Kept, Fate::Automatic, Fate::Dropped].into_iter();
+                let fates = [
+                    SeriesStatus::Kept,
+                    SeriesStatus::Automatic,
+                    SeriesStatus::Dropped,
+                ]
+                .into_iter();
                 let fates = fates.zip([counts.kept, counts.automatic, counts.dropped]);
                 for (fate, series) in fates.filter(|(_, series)| *series > 0) {
                     rows.label(at, name.as_bytes(), value.as_bytes(), fate, series);
@@ -331,44 +353,44 @@ impl Census {
 
 /// Adds to the rows of a tally. A series mostly has the labels of the one before it, so the row of
 /// each position is remembered.
-struct Rows<'a> {
-    question: &'a Question,
+struct RowWriter<'a> {
+    request: &'a Question,
     tally: &'a mut Tally,
-    last: Vec<Option<Last>>,
+    last: Vec<Option<CachedRow>>,
 }
 
 #[derive(Clone, Copy)]
-struct Last {
+struct CachedRow {
     id: u64,
     /// `None` if the row is not wanted.
-    place: Option<usize>,
+    row_index: Option<usize>,
     value: Option<u64>,
 }
 
-impl<'a> Rows<'a> {
-    fn new(question: &'a Question, tally: &'a mut Tally) -> Self {
+impl<'a> RowWriter<'a> {
+    fn new(request: &'a Question, tally: &'a mut Tally) -> Self {
         Self {
-            question,
+            request,
             tally,
             last: Vec::new(),
         }
     }
 
     fn add(&mut self, id: u64, name: &[u8], counts: Counts) {
-        if self.question.wants(id) {
-            let place = self.tally.place(id, name);
-            self.tally.row_with_series(place).counts.add(counts);
+        if self.request.wants(id) {
+            let index = self.tally.row_index(id, name);
+            self.tally.row_with_series(index).counts.add(counts);
         }
     }
 
     /// Counts `series` that have a label at the position `at`.
     #[inline]
-    fn label(&mut self, at: usize, name: &[u8], value: &[u8], fate: Fate, series: u64) {
-        match (self.question.by, &self.question.label) {
-            (By::Label, _) if name != b"__name__" => {
+    fn label(&mut self, at: usize, name: &[u8], value: &[u8], fate: SeriesStatus, series: u64) {
+        match (self.request.by, &self.request.label) {
+            (GroupBy::Label, _) if name != b"__name__" => {
                 self.count(at, name, Some(value), fate, series)
             }
-            (By::Value, Some(label)) if name == label.as_bytes() => {
+            (GroupBy::Value, Some(label)) if name == label.as_bytes() => {
                 self.count(0, value, None, fate, series);
             }
             _ => {}
@@ -376,21 +398,31 @@ impl<'a> Rows<'a> {
     }
 
     #[inline]
-    fn count(&mut self, at: usize, name: &[u8], value: Option<&[u8]>, fate: Fate, series: u64) {
+    fn count(
+        &mut self,
+        at: usize,
+        name: &[u8],
+        value: Option<&[u8]>,
+        fate: SeriesStatus,
+        series: u64,
+    ) {
         if self.last.len() <= at {
             self.last.resize(at + 1, None);
         }
         let id = xxh3_64(name);
         let last = match &mut self.last[at] {
             Some(last) if last.id == id => last,
-            other => other.insert(Last {
+            other => other.insert(CachedRow {
                 id,
-                place: (self.question.wants(id)).then(|| self.tally.place(id, name)),
+                row_index: self
+                    .request
+                    .wants(id)
+                    .then(|| self.tally.row_index(id, name)),
                 value: None,
             }),
         };
-        let Some(place) = last.place else { return };
-        let row = self.tally.row_with_series(place);
+        let Some(index) = last.row_index else { return };
+        let row = self.tally.row_with_series(index);
         row.counts.count(fate, series);
         if let Some(value) = value.map(xxh3_64)
             && last.value.replace(value) != Some(value)

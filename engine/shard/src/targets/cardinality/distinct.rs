@@ -26,25 +26,25 @@ pub struct Count {
 
 /// A set of hashes, of which only the size is of interest.
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
-#[serde(into = "Sent", try_from = "Sent")]
-pub struct Distinct {
+#[serde(into = "WireFormat", try_from = "WireFormat")]
+pub struct DistinctCounter {
     exact: AHashSet<u64>,
     /// Empty while the set is exact.
     registers: Box<[u8]>,
 }
 
-impl Distinct {
+impl DistinctCounter {
     #[inline]
     pub(super) fn insert(&mut self, hash: u64) {
         if let Some(register) = self.registers.get_mut(hash as usize % REGISTERS) {
             let rank = (hash | (REGISTERS as u64 - 1)).leading_zeros() as u8 + 1;
             *register = rank.max(*register);
         } else if self.exact.insert(hash) && self.exact.len() > EXACT_MAX {
-            self.give_up_exactness();
+            self.switch_to_sketch();
         }
     }
 
-    fn give_up_exactness(&mut self) {
+    fn switch_to_sketch(&mut self) {
         self.registers = vec![0; REGISTERS].into();
         for hash in std::mem::take(&mut self.exact) {
             self.insert(hash);
@@ -53,7 +53,7 @@ impl Distinct {
 
     pub(super) fn merge(&mut self, other: Self) {
         if self.registers.is_empty() && !other.registers.is_empty() {
-            self.give_up_exactness();
+            self.switch_to_sketch();
         }
         for (own, other) in self.registers.iter_mut().zip(other.registers) {
             *own = other.max(*own);
@@ -61,8 +61,8 @@ impl Distinct {
         other.exact.into_iter().for_each(|hash| self.insert(hash));
     }
 
-    /// About how long the set is as JSON.
-    pub(super) fn sent_bytes(&self) -> usize {
+    /// The approximate size of the set as JSON.
+    pub(super) fn json_bytes(&self) -> usize {
         21 * self.exact.len() + self.registers.len()
     }
 
@@ -91,7 +91,8 @@ impl Distinct {
 
 /// The correction for the share `empty` of registers that are still 0.
 fn sigma(empty: f64) -> f64 {
-    let (mut power, mut sum) = (empty, empty);
+    let mut power = empty;
+    let mut sum = empty;
     for step in 0..64 {
         power *= power;
         sum += power * 2f64.powi(step);
@@ -102,14 +103,14 @@ fn sigma(empty: f64) -> f64 {
 /// The form in which nodes send a set.
 #[derive(Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
-enum Sent {
+enum WireFormat {
     Hashes(Vec<u64>),
     /// One character for each register, counted from `A`.
     Registers(String),
 }
 
-impl From<Distinct> for Sent {
-    fn from(set: Distinct) -> Self {
+impl From<DistinctCounter> for WireFormat {
+    fn from(set: DistinctCounter) -> Self {
         let letters = set.registers.iter().map(|rank| char::from(b'A' + rank));
         match set.registers.is_empty() {
             true => Self::Hashes(set.exact.into_iter().collect()),
@@ -118,14 +119,14 @@ impl From<Distinct> for Sent {
     }
 }
 
-impl TryFrom<Sent> for Distinct {
+impl TryFrom<WireFormat> for DistinctCounter {
     type Error = &'static str;
 
-    fn try_from(sent: Sent) -> Result<Self, Self::Error> {
+    fn try_from(sent: WireFormat) -> Result<Self, Self::Error> {
         let mut set = Self::default();
         match sent {
-            Sent::Hashes(hashes) => hashes.into_iter().for_each(|hash| set.insert(hash)),
-            Sent::Registers(text) => {
+            WireFormat::Hashes(hashes) => hashes.into_iter().for_each(|hash| set.insert(hash)),
+            WireFormat::Registers(text) => {
                 set.registers = text.bytes().map(|byte| byte.wrapping_sub(b'A')).collect();
                 if text.len() != REGISTERS || set.registers.iter().any(|rank| *rank > RANK_MAX) {
                     return Err("invalid registers");
@@ -140,8 +141,8 @@ impl TryFrom<Sent> for Distinct {
 mod tests {
     use super::*;
 
-    fn sent(numbers: std::ops::Range<u64>) -> Distinct {
-        let mut set = Distinct::default();
+    fn sent(numbers: std::ops::Range<u64>) -> DistinctCounter {
+        let mut set = DistinctCounter::default();
         let hash = |number: u64| xxhash_rust::xxh3::xxh3_64(&number.to_le_bytes());
         numbers.for_each(|number| set.insert(hash(number)));
         serde_json::from_str(&serde_json::to_string(&set).unwrap()).unwrap()
@@ -164,7 +165,7 @@ mod tests {
     #[test]
     fn invalid_registers_are_refused() {
         for text in ["AA".to_owned(), "~".repeat(REGISTERS)] {
-            assert!(Distinct::try_from(Sent::Registers(text)).is_err());
+            assert!(DistinctCounter::try_from(WireFormat::Registers(text)).is_err());
         }
     }
 }

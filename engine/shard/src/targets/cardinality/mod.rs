@@ -6,11 +6,11 @@
 pub(crate) mod census;
 pub(crate) mod changes;
 mod distinct;
-mod question;
+mod request;
 mod tally;
 #[cfg(test)]
 mod tests;
 
-pub use distinct::{Count, Distinct};
-pub use question::{By, Question, Sort, Stage};
+pub use distinct::{Count, DistinctCounter};
+pub use request::{GroupBy, Question, Sort, Stage};
 pub use tally::{Counts, Row, Tally};

@@ -1,9 +1,9 @@
-//! Holds the rows of an answer while shards fill them and nodes merge them.
+//! Holds the rows of a response while shards fill them and nodes merge them.
 
-use super::distinct::Distinct;
-use super::question::Sort;
+use super::distinct::DistinctCounter;
+use super::request::Sort;
 use ahash::AHashMap;
-use ringscrape_scrape::listing::Fate;
+use ringscrape_scrape::listing::SeriesStatus;
 use serde::{Deserialize, Serialize};
 use std::cmp::Reverse;
 
@@ -13,31 +13,31 @@ const NAME_BYTES_MAX: usize = 512;
 /// A number of series, by what has become of them.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Counts {
-    /// Exposed and logged.
+    /// Exposed and written to the WAL.
     pub kept: u64,
     /// `up` and `scrape_*`, which no rule for series can drop.
     pub automatic: u64,
-    /// Exposed and not logged.
+    /// Exposed, but not written to the WAL.
     pub dropped: u64,
 }
 
 impl Counts {
-    /// The series of any fate.
+    /// The number of all series, whether kept or dropped.
     pub fn all(&self) -> u64 {
-        self.logged().saturating_add(self.dropped)
+        self.written().saturating_add(self.dropped)
     }
 
-    /// The series that are logged.
-    pub fn logged(&self) -> u64 {
+    /// The number of series that are written to the WAL.
+    pub fn written(&self) -> u64 {
         self.kept.saturating_add(self.automatic)
     }
 
     #[inline]
-    pub(super) fn count(&mut self, fate: Fate, series: u64) {
+    pub(super) fn count(&mut self, fate: SeriesStatus, series: u64) {
         match fate {
-            Fate::Kept => self.kept += series,
-            Fate::Automatic => self.automatic += series,
-            Fate::Dropped => self.dropped += series,
+            SeriesStatus::Kept => self.kept += series,
+            SeriesStatus::Automatic => self.automatic += series,
+            SeriesStatus::Dropped => self.dropped += series,
         }
     }
 
@@ -48,7 +48,7 @@ impl Counts {
     }
 }
 
-/// The figures of one job, target, metric, label or value.
+/// The stats of one job, target, metric, label or value.
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
 pub struct Row {
@@ -58,12 +58,12 @@ pub struct Row {
     pub name: String,
     /// Whether `name` is only the start of the name.
     pub is_shortened: bool,
-    /// The job, in the rows of `By::Change`.
+    /// The job, in the rows of `GroupBy::Change`.
     pub job: String,
     /// The series in the last scrapes.
     pub counts: Counts,
     /// The values of a label.
-    pub values: Option<Box<Distinct>>,
+    pub values: Option<Box<DistinctCounter>>,
     /// How many more series there are than an hour ago.
     pub grown: i64,
     /// How many series have ended in the last hour.
@@ -73,21 +73,24 @@ pub struct Row {
 impl Row {
     /// Lower for a row that comes earlier. Equal rows have the same order on all nodes.
     fn rank(&self, sort: Sort) -> (Reverse<(i128, u64)>, u64) {
-        let figure = match sort {
+        let value = match sort {
             Sort::Series => self.counts.all().into(),
-            Sort::Values => (self.values.as_ref()).map_or(0, |one| one.count().count.into()),
+            Sort::Values => self
+                .values
+                .as_ref()
+                .map_or(0, |distinct| distinct.count().count.into()),
             Sort::Grown => self.grown.into(),
             Sort::Churned => self.churned.into(),
         };
-        (Reverse((figure, self.counts.all())), self.id)
+        (Reverse((value, self.counts.all())), self.id)
     }
 }
 
-/// An answer, or a part of one.
+/// The response to a cardinality request, or one shard's or node's part of it.
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
 pub struct Tally {
-    /// The rows, of which `index` may list only the first.
+    /// The rows. `index` may cover only the first ones, and is completed on demand.
     rows: Vec<Row>,
     #[serde(skip)]
     index: AHashMap<u64, usize>,
@@ -98,12 +101,13 @@ pub struct Tally {
     /// The series that were not looked at, because their jobs are of stored configurations.
     pub hidden: u64,
     /// The ids of all rows with series, including those that were left out.
-    pub names: Distinct,
+    pub names: DistinctCounter,
     /// Whether rows were left out.
     pub is_cut: bool,
-    /// Whether rows were left out before all was counted, so that figures may be too low.
+    /// Whether rows were left out before all series were counted, so that the counts may be too
+    /// low.
     pub may_lack: bool,
-    /// Whether small changes were forgotten for lack of room.
+    /// Whether small changes were forgotten for lack of space.
     pub lacks_changes: bool,
 }
 
@@ -113,11 +117,11 @@ impl Tally {
         &self.rows
     }
 
-    /// The place of the row `id`, which is added if it is new. Valid until rows are left out.
+    /// The index of the row `id`, which is added if it is new. Valid until rows are left out.
     #[inline]
-    pub(super) fn place(&mut self, id: u64, name: &[u8]) -> usize {
-        for (place, row) in self.rows.iter().enumerate().skip(self.index.len()) {
-            self.index.insert(row.id, place);
+    pub(super) fn row_index(&mut self, id: u64, name: &[u8]) -> usize {
+        for (index, row) in self.rows.iter().enumerate().skip(self.index.len()) {
+            self.index.insert(row.id, index);
         }
         *self.index.entry(id).or_insert_with(|| {
             let start = &name[..name.len().min(NAME_BYTES_MAX)];
@@ -131,21 +135,21 @@ impl Tally {
         })
     }
 
-    pub(super) fn row(&mut self, place: usize) -> &mut Row {
-        &mut self.rows[place]
+    pub(super) fn row(&mut self, index: usize) -> &mut Row {
+        &mut self.rows[index]
     }
 
-    /// The row at `place`, to which the caller is going to add series.
+    /// The row at `index`, to which the caller is going to add series.
     #[inline]
-    pub(super) fn row_with_series(&mut self, place: usize) -> &mut Row {
-        let row = &mut self.rows[place];
+    pub(super) fn row_with_series(&mut self, index: usize) -> &mut Row {
+        let row = &mut self.rows[index];
         if row.counts == Counts::default() {
             self.names.insert(row.id);
         }
         row
     }
 
-    /// Adds the answer of another shard or node.
+    /// Adds the response of another shard or node.
     pub fn merge(&mut self, other: Self) {
         self.total.add(other.total);
         self.targets = self.targets.saturating_add(other.targets);
@@ -155,9 +159,11 @@ impl Tally {
         self.may_lack |= other.may_lack;
         self.lacks_changes |= other.lacks_changes;
         for row in other.rows {
-            let place = self.place(row.id, b"");
-            let own = &mut self.rows[place];
-            (own.name, own.is_shortened, own.job) = (row.name, row.is_shortened, row.job);
+            let index = self.row_index(row.id, b"");
+            let own = &mut self.rows[index];
+            own.name = row.name;
+            own.is_shortened = row.is_shortened;
+            own.job = row.job;
             own.counts.add(row.counts);
             own.grown = own.grown.saturating_add(row.grown);
             own.churned = own.churned.saturating_add(row.churned);
@@ -173,7 +179,8 @@ impl Tally {
         if count < ranks.len() {
             let bound = *ranks.clone().select_nth_unstable(count).1;
             let mut ranks = ranks.iter();
-            (self.rows).retain(|_| ranks.next().is_some_and(|rank| *rank < bound));
+            self.rows
+                .retain(|_| ranks.next().is_some_and(|rank| *rank < bound));
             self.index.clear();
             self.is_cut = true;
         }
@@ -186,9 +193,12 @@ impl Tally {
         self.index.clear();
         let mut bytes = 0;
         let too_much = self.rows.iter().position(|row| {
-            // A character may take six bytes.
+            // A byte may take six bytes as a JSON escape.
             bytes += 256 + 6 * (row.name.len() + row.job.len());
-            bytes += row.values.as_ref().map_or(0, |one| one.sent_bytes());
+            bytes += row
+                .values
+                .as_ref()
+                .map_or(0, |distinct| distinct.json_bytes());
             bytes > bytes_max
         });
         if let Some(count) = too_much {

@@ -1,9 +1,9 @@
 //! Tests the counts and the changes against series that are listed one by one.
 
-use super::census::{Census, Scraped};
-use super::changes::{Change, Changes, Ended, Origin};
-use super::{By, Question, Sort, Stage, Tally};
-use crate::targets::recent::Recent;
+use super::census::{ScrapedTarget, SeriesCounter};
+use super::changes::{EndedSeries, Origin, SeriesChange, SeriesChanges};
+use super::{GroupBy, Question, Sort, Stage, Tally};
+use crate::targets::recent::RecentScrapes;
 use proptest::collection::{btree_set, vec};
 use proptest::prelude::*;
 use ringscrape_config::Config;
@@ -20,7 +20,7 @@ use std::sync::Arc;
 struct Fake {
     target: Arc<CompactTarget>,
     state: TargetState,
-    recent: Recent,
+    recent: RecentScrapes,
     time_ms: i64,
 }
 
@@ -42,13 +42,13 @@ fn targets(keys: &str, count: usize) -> Vec<Fake> {
             target.rules(),
         ),
         target,
-        recent: Recent::default(),
+        recent: RecentScrapes::default(),
         time_ms: 0,
     };
     built
         .targets
         .iter()
-        .map(|one| fake(Arc::new((&**one).into())))
+        .map(|target| fake(Arc::new((&**target).into())))
         .collect()
 }
 
@@ -65,22 +65,24 @@ impl Fake {
         let mut reader = BodyReader::begin(tables, &self.state, Dialect::Text);
         reader.feed(body.as_bytes(), true).unwrap();
         let outcome = reader.finish(tables, &mut self.state, &report);
-        let figures = (outcome.stats.samples_scraped, 0, outcome.error.is_none());
-        self.recent.push(&outcome.layout, figures, 0.0);
+        let samples = outcome.stats.samples_scraped;
+        self.recent
+            .push(&outcome.layout, samples, 0, outcome.error.is_none(), 0.0);
         outcome
     }
 
-    fn scraped(&self) -> Scraped<'_> {
-        Scraped {
+    fn scraped(&self) -> ScrapedTarget<'_> {
+        ScrapedTarget {
             target: &self.target,
-            own: self.state.target(),
-            logged: self.recent.layout.as_ref().unwrap(),
+            labels: self.state.target(),
+            layout: self.recent.layout.as_ref().unwrap(),
             body: Some((&self.state, &self.recent)),
         }
     }
 
     fn series(&self, stage: Stage) -> Vec<Labels> {
-        let (mut reader, mut all) = (SeriesReader::default(), Vec::new());
+        let mut reader = SeriesReader::default();
+        let mut all = Vec::new();
         for run in self.scraped().runs(stage) {
             reader.read(&run, &mut |series, _| {
                 all.push(series.labels(self.state.target()));
@@ -91,11 +93,12 @@ impl Fake {
     }
 }
 
-/// The answer, and the number of steps that it took.
-fn count(targets: &[Fake], question: Question) -> (Tally, usize) {
-    let (mut census, mut steps) = (Census::new(question), 0);
-    for (number, one) in (1..).zip(targets) {
-        census.add(one.scraped());
+/// The response, and the number of steps that it took.
+fn count(targets: &[Fake], request: Question) -> (Tally, usize) {
+    let mut census = SeriesCounter::new(request);
+    let mut steps = 0;
+    for (number, fake) in (1..).zip(targets) {
+        census.add(fake.scraped());
         if census.is_full() || number == targets.len() {
             steps += std::iter::from_fn(|| census.step().then_some(())).count();
         }
@@ -103,16 +106,16 @@ fn count(targets: &[Fake], question: Question) -> (Tally, usize) {
     (census.tally, steps)
 }
 
-fn by(by: By) -> Question {
+fn by(by: GroupBy) -> Question {
     Question {
         by,
         ..Question::default()
     }
 }
 
-fn changes_of(changes: &Changes, question: &Question) -> BTreeMap<String, (i64, u64)> {
+fn changes_of(changes: &SeriesChanges, request: &Question) -> BTreeMap<String, (i64, u64)> {
     let mut tally = Tally::default();
-    changes.fill(question, &mut tally);
+    changes.fill(request, &mut tally);
     let rows = tally.rows().iter();
     let rows = rows.map(|row| (row.name.clone(), (row.grown, row.churned)));
     rows.collect()
@@ -126,12 +129,13 @@ const ORIGIN: Origin<'_> = Origin {
 
 #[test]
 fn a_text_that_many_targets_share_is_read_once() {
-    let (mut tables, mut all) = (Tables::default(), targets("", 300));
+    let mut tables = Tables::default();
+    let mut all = targets("", 300);
     let body: String = (0..2_000).map(|n| format!("m{{n=\"{n}\"}} 1\n")).collect();
-    for one in &mut all {
-        one.scrape(&mut tables, &body);
+    for fake in &mut all {
+        fake.scrape(&mut tables, &body);
     }
-    let (mut tally, steps) = count(&all, by(By::Label));
+    let (mut tally, steps) = count(&all, by(GroupBy::Label));
     assert!(steps < 10, "{steps}");
     tally.keep_first(Sort::Values, 9, usize::MAX);
     let rows = tally.rows().iter().map(|row| {
@@ -148,21 +152,22 @@ fn a_text_that_many_targets_share_is_read_once() {
 
 #[test]
 fn a_flood_of_values_takes_bounded_space_and_a_second_count_is_exact() {
-    let (mut tables, mut all) = (Tables::default(), targets("", 2));
-    for (number, one) in all.iter_mut().enumerate() {
+    let mut tables = Tables::default();
+    let mut all = targets("", 2);
+    for (number, fake) in all.iter_mut().enumerate() {
         let flood = (0..10_000).map(|n| format!("m{{user=\"{number}-{n}\"}} 1\n"));
         let guests = (0..50).map(|n| format!("m{{n=\"{n}\",user=\"guest\"}} 1\n"));
-        one.scrape(&mut tables, &String::from_iter(flood.chain(guests)));
+        fake.scrape(&mut tables, &String::from_iter(flood.chain(guests)));
     }
-    let mut question = by(By::Value);
-    question.label = Some("user".to_owned());
-    let (mut tally, _) = count(&all, question.clone());
+    let mut request = by(GroupBy::Value);
+    request.label = Some("user".to_owned());
+    let (mut tally, _) = count(&all, request.clone());
     assert!(tally.may_lack && tally.rows().len() <= 16_384);
     assert_eq!(tally.total.all(), 20_100);
     assert!(tally.names.count().count.abs_diff(20_001) < 400);
     tally.keep_first(Sort::Series, 1, usize::MAX);
-    question.only = Some(vec![tally.rows()[0].id]);
-    let (tally, _) = count(&all, question);
+    request.only = Some(vec![tally.rows()[0].id]);
+    let (tally, _) = count(&all, request);
     let rows = tally
         .rows()
         .iter()
@@ -179,10 +184,10 @@ fn the_record_of_another_node_does_not_tell_what_the_rules_got() {
         let mut all = targets(keys, 1);
         all[0].scrape(&mut Tables::default(), "a 1\n");
         let mut scraped = all[0].scraped();
-        assert!(scraped.knows(Stage::Before));
+        assert!(scraped.has_series_at(Stage::Before));
         scraped.body = None;
-        assert!(scraped.knows(Stage::After));
-        assert_eq!(scraped.knows(Stage::Before), is_known);
+        assert!(scraped.has_series_at(Stage::After));
+        assert_eq!(scraped.has_series_at(Stage::Before), is_known);
     }
 }
 
@@ -193,7 +198,8 @@ fn before_the_rules_a_series_has_the_labels_that_the_rules_get() {
     for honors in [false, true] {
         let keys = format!("honor_labels: {honors}");
         let rules = format!("{keys}, metric_relabel_configs: [{{action: drop}}]");
-        let (mut plain, mut ruled) = (targets(&keys, 1), targets(&rules, 1));
+        let mut plain = targets(&keys, 1);
+        let mut ruled = targets(&rules, 1);
         plain[0].scrape(&mut Tables::default(), body);
         ruled[0].scrape(&mut Tables::default(), body);
         assert_eq!(
@@ -221,25 +227,26 @@ fn before_the_rules_a_series_has_the_labels_that_the_rules_get() {
 fn a_body_above_its_limit_is_seen_before_the_rules() {
     let mut all = targets("sample_limit: 2", 1);
     all[0].scrape(&mut Tables::default(), "a 1\nb 1\nc 1\n");
-    let mut question = by(By::Metric);
-    question.stage = Stage::Before;
-    let total = count(&all, question).0.total;
+    let mut request = by(GroupBy::Metric);
+    request.stage = Stage::Before;
+    let total = count(&all, request).0.total;
     assert_eq!((total.kept, total.dropped, total.automatic), (0, 3, 5));
 }
 
 #[test]
 fn changes_are_forgotten_after_an_hour_and_a_stored_job_names_no_metric() {
     let outcome = targets("", 1)[0].scrape(&mut Tables::default(), "hush 1\n");
-    let change = Change {
+    let change = SeriesChange {
         old: &[],
         new: &outcome.layout.runs,
-        ended: Ended::Missing,
+        ended: EndedSeries::Missing,
     };
-    let (mut changes, is_stored) = (Changes::default(), true);
+    let mut changes = SeriesChanges::default();
+    let is_stored = true;
     assert!(changes.is_starting(5, 1_000) && changes.is_starting(61_004, 1_000));
     assert!(!changes.is_starting(61_005, 1_000));
     for minute in [1, 31] {
-        changes.note(
+        changes.record(
             Origin {
                 is_stored,
                 ..ORIGIN
@@ -248,14 +255,18 @@ fn changes_are_forgotten_after_an_hour_and_a_stored_job_names_no_metric() {
             minute * 60_000,
         );
     }
-    assert!(changes_of(&changes, &by(By::Metric)).is_empty());
-    let mut allowed = by(By::Metric);
+    assert!(changes_of(&changes, &by(GroupBy::Metric)).is_empty());
+    let mut allowed = by(GroupBy::Metric);
     allowed.shows_stored = true;
     assert_eq!(changes_of(&changes, &allowed)["hush"].0, 2);
     for (minute, grown) in [(59, Some(12)), (60, Some(6)), (90, None)] {
         changes.advance(minute * 60_000);
-        let of = |rows, name: &str| changes_of(&changes, &by(rows)).get(name).map(|one| one.0);
-        assert_eq!([of(By::Job, "j"), of(By::Change, "")], [grown; 2]);
+        let of = |rows, name: &str| {
+            changes_of(&changes, &by(rows))
+                .get(name)
+                .map(|change| change.0)
+        };
+        assert_eq!([of(GroupBy::Job, "j"), of(GroupBy::Change, "")], [grown; 2]);
     }
 }
 
@@ -264,16 +275,16 @@ fn a_flood_of_metric_names_leaves_the_large_changes() {
     let large = (0..50).map(|n| format!("large{{n=\"{n}\"}} 1\n"));
     let body = String::from_iter(large.chain((0..20_000).map(|n| format!("m{n} 1\n"))));
     let outcome = targets("", 1)[0].scrape(&mut Tables::default(), &body);
-    let change = Change {
+    let change = SeriesChange {
         old: &[],
         new: &outcome.layout.runs,
-        ended: Ended::Missing,
+        ended: EndedSeries::Missing,
     };
-    let mut changes = Changes::default();
-    changes.note(ORIGIN, &change, 0);
-    let metrics = changes_of(&changes, &by(By::Metric));
+    let mut changes = SeriesChanges::default();
+    changes.record(ORIGIN, &change, 0);
+    let metrics = changes_of(&changes, &by(GroupBy::Metric));
     assert!(metrics.len() <= 8_192 && metrics["large"] == (50, 0));
-    assert_eq!(changes_of(&changes, &by(By::Job))["j"], (20_055, 0));
+    assert_eq!(changes_of(&changes, &by(GroupBy::Job))["j"], (20_055, 0));
 }
 
 proptest! {
@@ -284,8 +295,10 @@ proptest! {
         bodies in vec((btree_set((0..4u8, 0..60u8), 1..200), any::<bool>()), 2..6),
         has_timestamps: bool,
     ) {
-        let (mut tables, mut fake) = (Tables::default(), targets("", 1).remove(0));
-        let (mut changes, mut expected) = (Changes::default(), BTreeMap::new());
+        let mut tables = Tables::default();
+let mut fake = targets("", 1).remove(0);
+        let mut changes = SeriesChanges::default();
+let mut expected = BTreeMap::new();
         let mut before: Option<(&BTreeSet<(u8, u8)>, Outcome)> = None;
         for (series, is_reversed) in &bodies {
             let time = has_timestamps.then(|| format!(" {}", fake.time_ms + 1));
@@ -298,10 +311,10 @@ proptest! {
             let outcome = fake.scrape(&mut tables, &lines.concat());
             tables.sweep();
             if let Some((old_series, old)) = &before {
-                changes.note(ORIGIN, &Change::to(&old.layout, &outcome), 0);
-                for one in series.symmetric_difference(old_series) {
-                    let sum = expected.entry(format!("m{}", one.0)).or_insert((0, 0));
-                    *sum = match series.contains(one) {
+                changes.record(ORIGIN, &SeriesChange::to(&old.layout, &outcome), 0);
+                for changed in series.symmetric_difference(old_series) {
+                    let sum = expected.entry(format!("m{}", changed.0)).or_insert((0, 0));
+                    *sum = match series.contains(changed) {
                         true => (sum.0 + 1, sum.1),
                         false => (sum.0 - 1, sum.1 + 1),
                     };
@@ -309,6 +322,6 @@ proptest! {
             }
             before = Some((series, outcome));
         }
-        prop_assert_eq!(changes_of(&changes, &by(By::Metric)), expected);
+        prop_assert_eq!(changes_of(&changes, &by(GroupBy::Metric)), expected);
     }
 }

@@ -21,7 +21,7 @@ const _: () = assert!(LEVELS as u32 * LEVEL_BITS >= u64::BITS);
 const SCAN_MAX: usize = 1_024;
 /// The null index of the linked lists.
 const NONE: u32 = u32::MAX;
-/// What a free node has for `previous`.
+/// The value of `previous` that marks a node as free.
 const FREE: u32 = NONE - 1;
 
 /// A handle to a timer. It becomes invalid when the timer fires or is cancelled.
@@ -54,7 +54,7 @@ struct Node {
     previous: u32,
 }
 
-// Each target has a timer.
+// The size matters, because each target has a timer.
 const _: () = assert!(size_of::<Node>() == 24);
 
 /// First and last timer of a slot.
@@ -82,7 +82,7 @@ pub struct Wheel {
     /// The cached result of [`Wheel::next_deadline`]. It is kept when timers with later deadlines
     /// change, because every scrape sets and cancels timers, and computing it again may walk a long
     /// list.
-    found_ms: Cell<Option<u64>>,
+    cached_deadline_ms: Cell<Option<u64>>,
 }
 
 impl Wheel {
@@ -95,7 +95,7 @@ impl Wheel {
             len: 0,
             lists: vec![EMPTY; LEVELS * SLOTS].into(),
             occupied: [0; LEVELS],
-            found_ms: Cell::new(None),
+            cached_deadline_ms: Cell::new(None),
         }
     }
 
@@ -162,7 +162,7 @@ impl Wheel {
     /// back.
     pub fn advance(&mut self, now_ms: u64, due: &mut Vec<Due>) {
         let now_ms = now_ms.max(self.now_ms);
-        self.forget_found_up_to(now_ms);
+        self.invalidate_cached_deadline(now_ms);
         while let Some((level, slot, start_ms)) = self.next_slot() {
             if start_ms > now_ms {
                 break;
@@ -195,10 +195,10 @@ impl Wheel {
     /// When to call [`Wheel::advance`] next, or `None` without timers. This is the earliest
     /// deadline, or an earlier time if finding it would take too long.
     pub fn next_deadline(&self) -> Option<u64> {
-        if self.found_ms.get().is_none() {
-            self.found_ms.set(self.find_deadline());
+        if self.cached_deadline_ms.get().is_none() {
+            self.cached_deadline_ms.set(self.find_deadline());
         }
-        self.found_ms.get()
+        self.cached_deadline_ms.get()
     }
 
     fn find_deadline(&self) -> Option<u64> {
@@ -221,8 +221,8 @@ impl Wheel {
     }
 
     /// Drops the cached deadline unless it is later than `time_ms`.
-    fn forget_found_up_to(&mut self, time_ms: u64) {
-        let found_ms = self.found_ms.get_mut();
+    fn invalidate_cached_deadline(&mut self, time_ms: u64) {
+        let found_ms = self.cached_deadline_ms.get_mut();
         found_ms.take_if(|found_ms| *found_ms <= time_ms);
     }
 
@@ -249,7 +249,7 @@ impl Wheel {
     /// Puts a node in the list where its deadline belongs now.
     fn link(&mut self, index: u32) {
         let deadline_ms = self.nodes[index as usize].deadline_ms.max(self.now_ms);
-        let found_ms = self.found_ms.get_mut();
+        let found_ms = self.cached_deadline_ms.get_mut();
         *found_ms = found_ms.map(|found_ms| found_ms.min(deadline_ms));
         let list = self.list_of(deadline_ms);
         self.occupied[list / SLOTS] |= 1 << (list % SLOTS);
@@ -265,7 +265,7 @@ impl Wheel {
 
     fn unlink(&mut self, index: u32) {
         let node = self.nodes[index as usize];
-        self.forget_found_up_to(node.deadline_ms);
+        self.invalidate_cached_deadline(node.deadline_ms);
         let list = self.list_of(node.deadline_ms);
         debug_assert!(
             node.previous != NONE || self.lists[list].first == index,
@@ -281,7 +281,7 @@ impl Wheel {
         }
         if self.lists[list].first == NONE {
             self.occupied[list / SLOTS] &= !(1 << (list % SLOTS));
-            self.found_ms.set(None);
+            self.cached_deadline_ms.set(None);
         }
     }
 

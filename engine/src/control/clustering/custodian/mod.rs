@@ -1,28 +1,32 @@
-//! Runs the node's `Custody`: gives it the time, and carries out its effects on the shards, the
-//! peers and the disk.
+//! Performs the I/O for `Custody`, the state machine that keeps samples in order when targets and
+//! WALs move between nodes. This module gives it the time, and carries out its effects on the
+//! shards, the peers and the disk.
+//!
+//! A *fence* holds a target's new samples back until older samples in other WALs have been sent. A
+//! *ticket* identifies an operation whose reply comes later.
 
 mod polling;
 mod shards;
 mod wire;
 
-pub(super) use wire::{about_log, encoded};
+pub(super) use wire::{adopted_wal_request, encode_reply};
 
 use super::gossip::GossipPeers;
-use super::log_files::{AdoptedDir, FENCES_FILE};
-use super::log_move::LogMover;
-use super::peer_lines::PeerLines;
+use super::peer_lines::PeerLogBatcher;
+use super::wal_files::{AdoptedDir, FENCES_FILE};
+use super::wal_move::WalMover;
 use crate::storage::{read_json, replace_file};
 use crate::task;
 use futures_util::future::join_all;
 use ringscrape_cluster::Now;
 use ringscrape_custody::{
-    Custody, Earlier, Effect, LogId, LogStatus, Manifest, Note, Question, Reply, SavedFences,
-    Status, Ticket,
+    Custody, Effect, LogEvent, PeerRequest, PreviousRun, Reply, SavedFences, Ticket, WalId,
+    WalManifest, WalStatus, WatchResponse,
 };
 use ringscrape_runtime::clock;
 use ringscrape_shard::internal::{Mailbox, Message};
 use serde::Serialize;
-use shards::{Job, Queue};
+use shards::{ShardCommand, ShardQueue};
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -30,7 +34,7 @@ use std::time::Duration;
 use tokio::sync::{Notify, oneshot, watch};
 use tracing::{info, warn};
 
-/// The names of the files in a storage directory.
+/// The file in the storage directory that records which peers have adopted this node's WALs.
 const MOVES_FILE: &str = "moved-logs.json";
 
 /// Whether the previous run stopped while it held samples back. Blocks on the disk.
@@ -54,24 +58,26 @@ pub(super) fn now() -> Now {
 pub(in crate::control) struct Custodian(Arc<Shared>);
 
 struct Shared {
-    me: String,
+    node_name: String,
     /// `None` without a cluster.
     peers: Option<Arc<GossipPeers>>,
     storage_path: PathBuf,
+    /// The monotonic time at which `Custody` needs its next tick.
     due_ms: watch::Sender<Option<u64>>,
-    needs_jobs: Notify,
-    lines: PeerLines,
+    jobs_needed: Notify,
+    peer_log: PeerLogBatcher,
     state: Mutex<State>,
 }
 
 struct State {
     custody: Custody,
-    queues: BTreeMap<LogId, Queue>,
-    callers: BTreeMap<Ticket, oneshot::Sender<Reply>>,
-    /// Dropping one withdraws the question with this ticket.
-    asked: BTreeMap<Ticket, oneshot::Sender<()>>,
-    /// Set when the node departs.
-    mover: Option<Arc<LogMover>>,
+    shard_queues: BTreeMap<WalId, ShardQueue>,
+    /// Where to send the reply of each operation that a caller waits for.
+    reply_senders: BTreeMap<Ticket, oneshot::Sender<Reply>>,
+    /// The requests to peers that are in flight. Dropping a sender cancels its request.
+    pending_requests: BTreeMap<Ticket, oneshot::Sender<()>>,
+    /// Moves unsent WALs to peers. It is set when the node stops after a planned leave.
+    mover: Option<Arc<WalMover>>,
     is_save_failing: bool,
 }
 
@@ -81,62 +87,70 @@ impl Custodian {
         storage_path: &Path,
         shard_count: usize,
         peers: Arc<GossipPeers>,
-        earlier: Earlier,
+        earlier: PreviousRun,
     ) -> Self {
-        let node = (peers.me.to_string(), Some(peers));
-        Self::of(storage_path, shard_count, node, earlier)
+        let me = peers.node_name.to_string();
+        Self::load(storage_path, shard_count, me, Some(peers), earlier)
     }
 
-    /// Like `new`, for a process without a cluster that has these `adopted` logs. It goes by the
-    /// name under which the fences know their holder.
-    pub(super) fn alone(storage_path: &Path, shard_count: usize, adopted: &[&str]) -> Self {
-        let paths = (adopted.iter()).map(|id| AdoptedDir::new(storage_path).path_of(id));
+    /// Like `new`, for a process without a cluster. `adopted` has the ids of its adopted WALs. The
+    /// process takes the node name that the saved fences give as the holder of those WALs.
+    pub(super) fn standalone(storage_path: &Path, shard_count: usize, adopted: &[&str]) -> Self {
+        let paths = adopted
+            .iter()
+            .map(|id| AdoptedDir::new(storage_path).path_of(id));
         let mut paths = [storage_path.to_owned()].into_iter().chain(paths);
         let me = paths.find_map(|path| {
             let fences = read_fences(&path);
-            (adopted.iter()).find_map(|id| fences.holder_of(id).map(str::to_owned))
+            adopted
+                .iter()
+                .find_map(|id| fences.holder_of(id).map(str::to_owned))
         });
-        let node = (me.unwrap_or_else(|| "localhost".to_owned()), None);
-        Self::of(storage_path, shard_count, node, Earlier::default())
+        let me = me.unwrap_or_else(|| "localhost".to_owned());
+        Self::load(storage_path, shard_count, me, None, PreviousRun::default())
     }
 
-    fn of(
+    fn load(
         storage_path: &Path,
         shard_count: usize,
-        (me, peers): (String, Option<Arc<GossipPeers>>),
-        mut earlier: Earlier,
+        me: String,
+        peers: Option<Arc<GossipPeers>>,
+        mut earlier: PreviousRun,
     ) -> Self {
         earlier.fences = read_fences(storage_path);
         earlier.moves = read_json(&storage_path.join(MOVES_FILE));
         let state = State {
             custody: Custody::new(&me, shard_count, earlier, now()),
-            queues: BTreeMap::new(),
-            callers: BTreeMap::new(),
-            asked: BTreeMap::new(),
+            shard_queues: BTreeMap::new(),
+            reply_senders: BTreeMap::new(),
+            pending_requests: BTreeMap::new(),
             mover: None,
             is_save_failing: false,
         };
         Self(Arc::new(Shared {
-            me,
+            node_name: me,
             peers,
             storage_path: storage_path.to_owned(),
             due_ms: watch::Sender::default(),
-            needs_jobs: Notify::new(),
-            lines: PeerLines::default(),
+            jobs_needed: Notify::new(),
+            peer_log: PeerLogBatcher::default(),
             state: Mutex::new(state),
         }))
     }
 
-    /// Closes the fences of the node's own log. Call it before the shards get their endpoints.
+    /// Connects the shards of the node's own WAL, and makes them hold samples back at the saved
+    /// fences. Call it before the shards get their endpoints.
     pub(super) async fn start(&self, shards: Vec<Mailbox>) {
-        self.lock().queues.insert(None, shards::start(shards));
+        self.lock().shard_queues.insert(None, shards::start(shards));
         self.with(|_, _| {});
-        self.reach_shards(None).await;
+        self.flush_to_shards(None).await;
     }
 
-    /// Begins to ask whether fences may open. Call it once the shards have their endpoints.
-    pub(in crate::control) fn start_asking(&self) {
-        let (this, mut due_ms) = (Arc::downgrade(&self.0), self.0.due_ms.subscribe());
+    /// Starts the timer that drives `Custody`, which then asks peers whether fences may open. Call
+    /// it once the shards have their endpoints.
+    pub(in crate::control) fn start_timer(&self) {
+        let this = Arc::downgrade(&self.0);
+        let mut due_ms = self.0.due_ms.subscribe();
         task::spawn(async move {
             loop {
                 let at_ms = due_ms.borrow_and_update().unwrap_or(u64::MAX);
@@ -151,38 +165,45 @@ impl Custodian {
         });
     }
 
-    /// Closes the fences of an adopted log. Call it before its shards get their endpoints. A log
-    /// that cannot be opened has no `shards`.
-    pub(super) async fn adopt(&self, manifest: Manifest, shards: Option<Vec<Mailbox>>) {
-        let log = Some(manifest.log.clone());
-        let fences = read_fences(&self.path_of(&log));
-        (self.lock().queues).extend(shards.map(|shards| (log.clone(), shards::start(shards))));
+    /// Registers an adopted WAL, and makes its shards hold samples back at its saved fences. Call
+    /// it before they get their endpoints. `shards` is `None` if the WAL cannot be opened.
+    pub(super) async fn adopt(&self, manifest: WalManifest, shards: Option<Vec<Mailbox>>) {
+        let wal = Some(manifest.log.clone());
+        let fences = read_fences(&self.path_of(&wal));
+        self.lock()
+            .shard_queues
+            .extend(shards.map(|shards| (wal.clone(), shards::start(shards))));
         self.with(|custody, now| custody.adopt(manifest, fences, now));
-        self.reach_shards(log).await;
+        self.flush_to_shards(wal).await;
     }
 
-    pub(super) fn remove_log(&self, id: &str) {
-        self.lock().queues.remove(&Some(id.to_owned()));
-        self.with(|custody, _| custody.remove_log(id));
+    pub(super) fn remove_wal(&self, id: &str) {
+        self.lock().shard_queues.remove(&Some(id.to_owned()));
+        self.with(|custody, _| custody.remove_wal(id));
     }
 
-    pub(super) fn set_mover(&self, mover: LogMover) {
+    pub(super) fn set_mover(&self, mover: WalMover) {
         self.lock().mover = Some(Arc::new(mover));
     }
 
-    /// Waits until the effects so far are in the mailboxes of a log's shards.
-    pub(super) async fn reach_shards(&self, log: LogId) {
+    /// Waits until all messages queued so far for a WAL's shards have reached their mailboxes.
+    pub(super) async fn flush_to_shards(&self, wal: WalId) {
         let (reached, has_reached) = oneshot::channel();
-        if let Some(queue) = self.lock().queues.get(&log) {
-            let _ = queue.send(Job::Confirm(reached));
+        if let Some(queue) = self.lock().shard_queues.get(&wal) {
+            let _ = queue.send(ShardCommand::ConfirmDelivery(reached));
         }
         let _ = has_reached.await;
     }
 
-    /// Keeps all effects from the node's own shards, until the result is given `count` new ones.
-    pub(crate) async fn expect_new_shards(&self, count: usize) -> oneshot::Sender<Vec<Mailbox>> {
-        let ((reached, has_reached), (shards, next)) = (oneshot::channel(), oneshot::channel());
-        let _ = self.lock().queues[&None].send(Job::Replace(reached, next));
+    /// Prepares for replacing the node's shards with `count` new shards. Messages for the shards
+    /// are buffered until the new mailboxes are sent through the returned channel.
+    pub(crate) async fn begin_shard_replacement(
+        &self,
+        count: usize,
+    ) -> oneshot::Sender<Vec<Mailbox>> {
+        let (reached, has_reached) = oneshot::channel();
+        let (shards, next) = oneshot::channel();
+        let _ = self.lock().shard_queues[&None].send(ShardCommand::ReplaceShards(reached, next));
         self.with(|custody, _| custody.set_shard_count(count));
         let _ = has_reached.await;
         shards
@@ -192,52 +213,55 @@ impl Custodian {
     pub(in crate::control) fn with<T>(&self, call: impl FnOnce(&mut Custody, Now) -> T) -> T {
         let mut state = self.lock();
         let result = call(&mut state.custody, now());
-        self.carry_out(&mut state);
+        self.run_effects(&mut state);
         result
     }
 
-    /// Like `with`, for a method that returns a ticket. The result is ready once that is finished.
+    /// Like `with`, for a method that returns a ticket. The returned future gives the reply once
+    /// that operation has finished.
     pub(in crate::control) fn call(
         &self,
         call: impl FnOnce(&mut Custody, Now) -> Ticket,
-    ) -> Finishing {
+    ) -> ReplyFuture {
         self.call_all(|custody, now| vec![call(custody, now)])
     }
 
-    /// Like `call`, for several tickets. The result is that of the last.
+    /// Like `call`, for several tickets. Waits for all of them, and gives the reply to the last.
     pub(super) fn call_all(
         &self,
         call: impl FnOnce(&mut Custody, Now) -> Vec<Ticket>,
-    ) -> Finishing {
-        let (mut state, mut all) = (self.lock(), Vec::new());
+    ) -> ReplyFuture {
+        let mut state = self.lock();
+        let mut all = Vec::new();
         for ticket in call(&mut state.custody, now()) {
             let (caller, finished) = oneshot::channel();
-            state.callers.insert(ticket, caller);
+            state.reply_senders.insert(ticket, caller);
             all.push(async { finished.await.unwrap_or(Reply::Failed) });
         }
-        self.carry_out(&mut state);
+        self.run_effects(&mut state);
         Box::pin(async { join_all(all).await.pop().unwrap_or(Reply::Done) })
     }
 
-    /// Waits for `Effect::Settle`. Cancel safe.
-    pub(super) async fn needs_jobs(&self) {
-        self.0.needs_jobs.notified().await;
+    /// Waits until `Custody` needs access to the jobs, which only the control loop has. Cancel
+    /// safe.
+    pub(super) async fn wait_until_jobs_needed(&self) {
+        self.0.jobs_needed.notified().await;
     }
 
     fn lock(&self) -> MutexGuard<'_, State> {
         self.0.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    fn path_of(&self, log: &LogId) -> PathBuf {
-        match log {
+    fn path_of(&self, wal: &WalId) -> PathBuf {
+        match wal {
             Some(id) => AdoptedDir::new(&self.0.storage_path).path_of(id),
             None => self.0.storage_path.clone(),
         }
     }
 
-    fn carry_out(&self, state: &mut State) {
+    fn run_effects(&self, state: &mut State) {
         for effect in state.custody.take_effects() {
-            if let Some((ticket, work)) = self.begin(effect, state) {
+            if let Some((ticket, work)) = self.start_effect(effect, state) {
                 let this = self.clone();
                 task::spawn(async move {
                     let reply = work.await;
@@ -246,57 +270,75 @@ impl Custodian {
             }
         }
         let due_ms = state.custody.due_ms();
-        (self.0.due_ms).send_if_modified(|before| std::mem::replace(before, due_ms) != due_ms);
+        self.0
+            .due_ms
+            .send_if_modified(|before| std::mem::replace(before, due_ms) != due_ms);
     }
 
-    /// Begins an effect. Returns the rest of the work, if it needs a reply.
-    fn begin(&self, effect: Effect, state: &mut State) -> Option<(Ticket, Finishing)> {
+    /// Starts an effect. If `Custody` expects a reply, returns the effect's ticket and the future
+    /// that produces the reply.
+    fn start_effect(&self, effect: Effect, state: &mut State) -> Option<(Ticket, ReplyFuture)> {
         let peers = self.0.peers.clone();
-        let cluster = || (self.0.peers.clone()).expect("BUG: a target moves without a cluster");
-        let mover = || (state.mover.clone()).expect("BUG: a log moves before the node departs");
+        let cluster = || {
+            self.0
+                .peers
+                .clone()
+                .expect("BUG: a target moves without a cluster")
+        };
+        let mover = || {
+            state
+                .mover
+                .clone()
+                .expect("BUG: a WAL moves before the node departs")
+        };
         Some(match effect {
-            Effect::AskShards(ticket, log, question) => {
-                (ticket, shards::ask(state.queues.get(&log), question))
+            Effect::AskShards(ticket, wal, request) => {
+                (ticket, shards::ask(state.shard_queues.get(&wal), request))
             }
-            Effect::TellShards(news, scrapes) => {
-                let _ = state.queues.get(&None)?.send(Job::News(news, scrapes));
+            Effect::NotifyShards(news, scrapes) => {
+                let _ = state
+                    .shard_queues
+                    .get(&None)?
+                    .send(ShardCommand::NotifyOwners(news, scrapes));
                 return None;
             }
-            Effect::Deliver(ticket, node, passage, bytes) => (
+            Effect::SendHandover(ticket, node, passage, bytes) => (
                 ticket,
-                Box::pin(wire::deliver(cluster(), node, passage, bytes)),
+                Box::pin(wire::send_handover(cluster(), node, passage, bytes)),
             ),
-            Effect::Borrow(ticket, node, targets) => {
-                (ticket, Box::pin(wire::borrow(cluster(), node, targets)))
-            }
-            Effect::AskOwners(ticket, nodes, targets) => {
-                (ticket, Box::pin(wire::owners(cluster(), nodes, targets)))
-            }
-            Effect::Settle => {
-                self.0.needs_jobs.notify_one();
+            Effect::BorrowTargets(ticket, node, targets) => (
+                ticket,
+                Box::pin(wire::borrow_targets(cluster(), node, targets)),
+            ),
+            Effect::AskOwners(ticket, nodes, targets) => (
+                ticket,
+                Box::pin(wire::ask_owners(cluster(), nodes, targets)),
+            ),
+            Effect::ResolveUnclaimed => {
+                self.0.jobs_needed.notify_one();
                 return None;
             }
-            Effect::AskPeer(ticket, node, question) => {
+            Effect::AskPeer(ticket, node, request) => {
                 let (wanted, withdrawn) = oneshot::channel();
-                state.asked.insert(ticket, wanted);
+                state.pending_requests.insert(ticket, wanted);
                 let this = self.clone();
                 let asking = async move {
                     let reply = tokio::select! {
-                        reply = this.ask(&node, question) => reply,
+                        reply = this.ask_peer(&node, request) => reply,
                         _ = withdrawn => Reply::Failed,
                     };
-                    this.lock().asked.remove(&ticket);
+                    this.lock().pending_requests.remove(&ticket);
                     reply
                 };
                 (ticket, Box::pin(asking))
             }
-            Effect::Withdraw(ticket) => {
-                state.asked.remove(&ticket);
+            Effect::CancelRequest(ticket) => {
+                state.pending_requests.remove(&ticket);
                 return None;
             }
-            Effect::Tell(ticket, nodes, notice) => {
-                let told = async move { Some(peers?.tell(&nodes, &notice.into()).await) };
-                let reply = async { told.await.map_or(Reply::Failed, Reply::Told) };
+            Effect::BroadcastNotice(ticket, nodes, notice) => {
+                let told = async move { Some(peers?.notify(&nodes, &notice.into()).await) };
+                let reply = async { told.await.map_or(Reply::Failed, Reply::NoticeConfirmed) };
                 (ticket, Box::pin(reply))
             }
             Effect::ListMembers(ticket) => {
@@ -304,76 +346,81 @@ impl Custodian {
                 let reply = async { members.await.map_or(Reply::Failed, Reply::Members) };
                 (ticket, Box::pin(reply))
             }
-            Effect::SaveFences(ticket, log, fences) => (
+            Effect::SaveFences(ticket, wal, fences) => (
                 ticket,
-                self.save(self.path_of(&log).join(FENCES_FILE), &fences),
+                self.save(self.path_of(&wal).join(FENCES_FILE), &fences),
             ),
             Effect::SaveMoves(ticket, moves) => (
                 ticket,
                 self.save(self.0.storage_path.join(MOVES_FILE), &moves),
             ),
-            Effect::Copy {
+            Effect::CopyWal {
                 ticket,
-                log,
+                wal,
                 node,
                 id,
                 fences,
-                may_keep,
+                allows_missing_endpoints: may_keep,
             } => {
-                let files = (
-                    self.path_of(&log),
-                    serde_json::to_vec(&fences).unwrap_or_default(),
-                );
-                (ticket, Box::pin(mover().copy(files, id, node, may_keep)))
+                let path = self.path_of(&wal);
+                let fences = serde_json::to_vec(&fences).unwrap_or_default();
+                (
+                    ticket,
+                    Box::pin(mover().copy(path, fences, id, node, may_keep)),
+                )
             }
-            Effect::Abandon(id) => {
+            Effect::DeletePartialWal(id) => {
                 let dir = AdoptedDir::new(&self.0.storage_path);
-                task::spawn(async move { drop(task::blocking(move || dir.abandon(&id)).await) });
+                task::spawn(
+                    async move { drop(task::blocking(move || dir.delete_partial(&id)).await) },
+                );
                 return None;
             }
-            Effect::Discard(ticket, log) => (ticket, Box::pin(mover().discard(log))),
-            Effect::Release(log, handover, opening) => {
-                let lacking = opening.lacking();
+            Effect::DiscardWal(ticket, wal) => (ticket, Box::pin(mover().discard(wal))),
+            Effect::OpenFence(wal, handover, opening) => {
+                let unacknowledged = opening.unacknowledged();
                 let release = move || Message::Release {
                     handover,
-                    lacking: lacking.clone(),
+                    unacknowledged: unacknowledged.clone(),
                 };
-                let _ = state.queues.get(&log)?.send(Job::Tell(Box::new(release)));
+                let _ = state
+                    .shard_queues
+                    .get(&wal)?
+                    .send(ShardCommand::Broadcast(Box::new(release)));
                 return None;
             }
             Effect::Finished(ticket, reply) => {
-                let _ = state.callers.remove(&ticket)?.send(reply);
+                let _ = state.reply_senders.remove(&ticket)?.send(reply);
                 return None;
             }
-            Effect::Note(note) => {
-                self.log(note);
+            Effect::Log(note) => {
+                self.log_note(note);
                 return None;
             }
         })
     }
 
-    /// Without a cluster, no other node can answer, so none is waited for.
-    async fn ask(&self, node: &str, question: Question) -> Reply {
-        match (&self.0.peers, question) {
-            (Some(peers), question) => polling::ask_any_release(peers, node, question).await,
-            (None, question) if node == self.0.me => {
-                self.call(|custody, now| custody.answer(question, now))
+    /// Sends a request to `node`. Without a cluster, the WALs of other nodes are reported as sent,
+    /// so that no fence waits for them.
+    async fn ask_peer(&self, node: &str, request: PeerRequest) -> Reply {
+        match (&self.0.peers, request) {
+            (Some(peers), request) => polling::ask_with_fallback(peers, node, request).await,
+            (None, request) if node == self.0.node_name => {
+                self.call(|custody, now| custody.respond(request, now))
                     .await
             }
-            (None, Question::Watch(watch)) => Reply::Status(Status {
-                logs: vec![LogStatus::Sent; watch.logs.len()],
-                ..Status::default()
+            (None, PeerRequest::Watch(watch)) => Reply::Status(WatchResponse {
+                logs: vec![WalStatus::Sent; watch.logs.len()],
+                ..WatchResponse::default()
             }),
             (None, _) => Reply::Unsupported,
         }
     }
 
-    fn save(&self, path: PathBuf, content: &impl Serialize) -> Finishing {
+    fn save(&self, path: PathBuf, content: &impl Serialize) -> ReplyFuture {
         // Serialising strings and numbers cannot fail.
-        let (this, text) = (
-            self.clone(),
-            serde_json::to_vec(content).unwrap_or_default(),
-        );
+        let this = self.clone();
+        let text = serde_json::to_vec(content).unwrap_or_default();
         Box::pin(async move {
             let result = replace_file(path.clone(), text).await;
             let was_failing = std::mem::replace(&mut this.lock().is_save_failing, result.is_err());
@@ -387,17 +434,18 @@ impl Custodian {
         })
     }
 
-    fn log(&self, note: Note) {
-        let lines = &self.0.lines;
+    /// Logs an event that `Custody` reports.
+    fn log_note(&self, note: LogEvent) {
+        let lines = &self.0.peer_log;
         match note {
-            Note::Holding { node } => lines.add("holding", &node, |node| {
+            LogEvent::WaitingForNode { node } => lines.add("holding", &node, |node| {
                 info!(
                     node,
                     "holding back samples of moved targets until their previous owner has sent \
                      its own"
                 );
             }),
-            Note::GaveUp { node, reason } => lines.add(reason, &node, move |node| {
+            LogEvent::GaveUpWaiting { node, reason } => lines.add(reason, &node, move |node| {
                 warn!(
                     node,
                     reason,
@@ -405,28 +453,28 @@ impl Custodian {
                      sent all of their samples"
                 );
             }),
-            Note::Expired { node } => warn!(
+            LogEvent::BacklogExpired { node } => warn!(
                 node,
                 "deleting an adopted WAL with samples for an endpoint that was removed a day ago"
             ),
-            Note::NotHandedOver(node, reason) => lines.add("handover", &node, move |node| {
+            LogEvent::NotHandedOver(node, reason) => lines.add("handover", &node, move |node| {
                 warn!(
                     %node, reason,
                     "cannot hand targets over to their new owner; it will scrape them without \
                      knowing their previous series"
                 );
             }),
-            Note::NotAdopted(log) => warn!(
-                path = %self.path_of(&log).display(),
+            LogEvent::WalNotAdopted(wal) => warn!(
+                path = %self.path_of(&wal).display(),
                 "no node has adopted the unsent WAL: keep this disk, and start the node again or \
                  run `ringscrape wal send` on it"
             ),
-            Note::KeptToo => {
+            LogEvent::WalMoveUnconfirmed => {
                 info!(
                     "not all nodes know that the WAL moved; this node sends it too if it restarts"
                 )
             }
-            Note::SlowMove => {
+            LogEvent::SlowWalMove => {
                 warn!(
                     "still copying the unsent WAL to a peer; if this node is killed, keep its disk"
                 )
@@ -435,5 +483,5 @@ impl Custodian {
     }
 }
 
-/// Work that ends with a reply.
-pub(in crate::control) type Finishing = futures_util::future::BoxFuture<'static, Reply>;
+/// An operation in progress, which ends with a reply for `Custody` or its caller.
+pub(in crate::control) type ReplyFuture = futures_util::future::BoxFuture<'static, Reply>;

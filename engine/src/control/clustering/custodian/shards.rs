@@ -1,46 +1,49 @@
-//! Passes custody's messages to the shards of one log, in order, and collects their answers.
+//! Passes the messages of `Custody` to the shards of one WAL, in order, and collects their
+//! responses.
 
-use super::Finishing;
+use super::ReplyFuture;
 use crate::control::shards::{ask_each, collect};
 use crate::task;
 use ringscrape_assignment::shard_of;
-use ringscrape_custody::{Reply, Scrapes, ShardNews, ShardQuestion, ShardState};
-use ringscrape_metrics::EndpointFigures;
+use ringscrape_custody::{HandoverEvent, LastScrapes, Reply, ShardRequest, ShardState};
+use ringscrape_metrics::EndpointStats;
 use ringscrape_shard::internal::{Mailbox, Message, ShardIndex, TARGETS_PER_MESSAGE_MAX};
 use tokio::sync::{mpsc, oneshot};
 
-/// Each log has one, so that a shard which is stuck holds up no other log.
-pub(super) type Queue = mpsc::UnboundedSender<Job>;
+/// The commands for the shards of one WAL. Each WAL has its own queue, so that a stuck shard delays
+/// no other WAL.
+pub(super) type ShardQueue = mpsc::UnboundedSender<ShardCommand>;
 
-pub(super) enum Job {
-    Ask(ShardQuestion, oneshot::Sender<Finishing>),
-    Tell(Box<dyn Fn() -> Message + Send>),
-    News(ShardNews, Scrapes),
-    /// Confirm that the earlier jobs are in the mailboxes.
-    Confirm(oneshot::Sender<()>),
-    /// Confirm that too, and keep the later jobs for the shards that replace the present ones.
-    Replace(oneshot::Sender<()>, oneshot::Receiver<Vec<Mailbox>>),
+pub(super) enum ShardCommand {
+    Ask(ShardRequest, oneshot::Sender<ReplyFuture>),
+    Broadcast(Box<dyn Fn() -> Message + Send>),
+    NotifyOwners(HandoverEvent, LastScrapes),
+    /// Signals when all earlier commands have reached the shards' mailboxes.
+    ConfirmDelivery(oneshot::Sender<()>),
+    /// Signals like `ConfirmDelivery`, then waits for the mailboxes of new shards, which get all
+    /// later commands.
+    ReplaceShards(oneshot::Sender<()>, oneshot::Receiver<Vec<Mailbox>>),
 }
 
-/// Starts the task that works on a queue until that is dropped.
-pub(super) fn start(mut shards: Vec<Mailbox>) -> Queue {
+/// Starts a task that executes a queue's commands until the queue is dropped.
+pub(super) fn start(mut shards: Vec<Mailbox>) -> ShardQueue {
     let (queue, mut jobs) = mpsc::unbounded_channel();
     task::spawn(async move {
         // Errors are ignored: a shard that has ended is reported elsewhere.
         while let Some(job) = jobs.recv().await {
             match job {
-                Job::Ask(question, asked) => drop(asked.send(send(&shards, question).await)),
-                Job::Confirm(reached) => drop(reached.send(())),
-                Job::News(news, scrapes) => {
-                    for (shard, message) in messages(news, scrapes, shards.len()) {
+                ShardCommand::Ask(request, asked) => drop(asked.send(send(&shards, request).await)),
+                ShardCommand::ConfirmDelivery(reached) => drop(reached.send(())),
+                ShardCommand::NotifyOwners(news, scrapes) => {
+                    for (shard, message) in messages_by_shard(news, scrapes, shards.len()) {
                         let _ = shards[shard].send(message).await;
                     }
                 }
-                Job::Replace(reached, next) => {
+                ShardCommand::ReplaceShards(reached, next) => {
                     let _ = reached.send(());
                     shards = next.await.unwrap_or(shards);
                 }
-                Job::Tell(message) => {
+                ShardCommand::Broadcast(message) => {
                     for shard in &shards {
                         let message = message();
                         let _ = shard.send(message).await;
@@ -52,49 +55,57 @@ pub(super) fn start(mut shards: Vec<Mailbox>) -> Queue {
     queue
 }
 
-/// The messages that tell each shard about its own targets.
-fn messages(news: ShardNews, scrapes: Scrapes, shard_count: usize) -> Vec<(ShardIndex, Message)> {
-    let mut of_shards = vec![Vec::new(); shard_count];
+/// Splits `scrapes` by shard, and builds the messages that give each shard the `news` about its
+/// targets.
+fn messages_by_shard(
+    news: HandoverEvent,
+    scrapes: LastScrapes,
+    shard_count: usize,
+) -> Vec<(ShardIndex, Message)> {
+    let mut by_shard = vec![Vec::new(); shard_count];
     for scrape in scrapes {
-        of_shards[shard_of(scrape.target.key, shard_count)].push(scrape);
+        by_shard[shard_of(scrape.target.key, shard_count)].push(scrape);
     }
-    let message = move |some: Scrapes| match news {
-        ShardNews::TakeOver => Message::TakeOver(some),
-        ShardNews::NotHandedOver => Message::NotHandedOver(some),
-        ShardNews::Ended => Message::EndSeries(some),
-        ShardNews::PassedOn(at_ms) => {
+    let message = move |some: LastScrapes| match news {
+        HandoverEvent::TakenOver => Message::TakeOver(some),
+        HandoverEvent::NotHandedOver => Message::NotHandedOver(some),
+        HandoverEvent::Ended => Message::EndSeries(some),
+        HandoverEvent::PassedOn(at_ms) => {
             Message::PassedOn(some.iter().map(|last| last.target.key).collect(), at_ms)
         }
     };
-    let messages = of_shards.iter().enumerate().flat_map(|(shard, scrapes)| {
-        (scrapes.chunks(TARGETS_PER_MESSAGE_MAX)).map(move |some| (shard, message(some.to_vec())))
+    let messages_by_shard = by_shard.iter().enumerate().flat_map(|(shard, scrapes)| {
+        scrapes
+            .chunks(TARGETS_PER_MESSAGE_MAX)
+            .map(move |some| (shard, message(some.to_vec())))
     });
-    messages.collect()
+    messages_by_shard.collect()
 }
 
-/// Queues a question at once. A log without a queue has no shards.
-pub(super) fn ask(queue: Option<&Queue>, question: ShardQuestion) -> Finishing {
+/// Queues a request immediately, and returns a future for the reply. `queue` is `None` if the WAL
+/// has no shards, in which case the request fails.
+pub(super) fn ask(queue: Option<&ShardQueue>, request: ShardRequest) -> ReplyFuture {
     let (asked, has_asked) = oneshot::channel();
     if let Some(queue) = queue {
-        let _ = queue.send(Job::Ask(question, asked));
+        let _ = queue.send(ShardCommand::Ask(request, asked));
     }
     Box::pin(async {
         match has_asked.await {
-            Ok(answers) => answers.await,
+            Ok(responses) => responses.await,
             Err(_) => Reply::Failed,
         }
     })
 }
 
-async fn send(shards: &[Mailbox], question: ShardQuestion) -> Finishing {
+async fn send(shards: &[Mailbox], request: ShardRequest) -> ReplyFuture {
     fn gather<T: Send + 'static>(
         asked: Vec<oneshot::Receiver<T>>,
         reply: fn(Vec<T>) -> Reply,
-    ) -> Finishing {
+    ) -> ReplyFuture {
         Box::pin(async move { collect(asked).await.map_or(Reply::Failed, reply) })
     }
-    match question {
-        ShardQuestion::Hold {
+    match request {
+        ShardRequest::CloseFence {
             fence: handover,
             targets,
             from,
@@ -107,24 +118,28 @@ async fn send(shards: &[Mailbox], question: ShardQuestion) -> Finishing {
             };
             gather(ask_each(shards, hold).await, Reply::Positions)
         }
-        ShardQuestion::End => gather(ask_each(shards, Message::LogEnd).await, Reply::Positions),
-        ShardQuestion::Lacking(marks) => {
-            let lacking = |answer| Message::Lacking(marks.clone(), answer);
-            gather(ask_each(shards, lacking).await, Reply::ShardsLack)
+        ShardRequest::EndPosition => {
+            gather(ask_each(shards, Message::WalEnd).await, Reply::Positions)
         }
-        ShardQuestion::Behind(before_ms) => {
-            let behind = ask_each(shards, |answer| Message::Behind(before_ms, answer)).await;
-            let figures = ask_each(shards, Message::Figures).await;
+        ShardRequest::Unacknowledged(marks) => {
+            let unacknowledged = |reply| Message::Unacknowledged(marks.clone(), reply);
+            gather(
+                ask_each(shards, unacknowledged).await,
+                Reply::ShardsUnacknowledged,
+            )
+        }
+        ShardRequest::QueueStates(before_ms) => {
+            let behind = ask_each(shards, |reply| Message::Behind(before_ms, reply)).await;
+            let stats = ask_each(shards, Message::Stats).await;
             Box::pin(async {
-                let Some((behind, figures)) = collect(behind).await.zip(collect(figures).await)
-                else {
+                let Some((behind, stats)) = collect(behind).await.zip(collect(stats).await) else {
                     return Reply::Failed;
                 };
-                let endpoints = figures
+                let endpoints = stats
                     .into_iter()
-                    .map(|it| EndpointFigures::states(it.endpoints));
+                    .map(|shard| EndpointStats::states(shard.endpoints));
                 let state = |((behind, awaits_first_success), endpoints)| ShardState {
-                    behind,
+                    lagging: behind,
                     awaits_first_success,
                     endpoints,
                 };
@@ -143,7 +158,7 @@ mod tests {
     fn each_shard_gets_its_targets() {
         let scrapes = (0..2_000).map(|n: u64| empty_scrape(n << 53, n as i64));
         let mut came = 0;
-        for (shard, message) in messages(ShardNews::TakeOver, scrapes.collect(), 3) {
+        for (shard, message) in messages_by_shard(HandoverEvent::TakenOver, scrapes.collect(), 3) {
             let Message::TakeOver(scrapes) = message else {
                 panic!("{message:?}");
             };

@@ -1,68 +1,94 @@
-//! Puts custody's questions and replies into the messages that all releases exchange.
+//! Converts the requests and replies of `Custody` to and from the wire format that all releases
+//! share.
 
 use super::super::gossip::GossipPeers;
 use super::super::requests::{self, Request, encode};
 use super::Custodian;
 use crate::task;
 use futures_util::future::join_all;
-use ringscrape_api::Query;
+use ringscrape_api::ControlRequest;
 use ringscrape_api::cluster::peers::{self, Answer, AskError};
-use ringscrape_custody::{Lent, LogId, Mark, Notice, Passage, Question, Reply};
+use ringscrape_custody::{
+    FenceMark, HandoverKind, LentTarget, PeerRequest, Reply, StopNotice, WalId,
+};
 use serde::de::DeserializeOwned;
 use std::sync::Arc;
 use std::time::Duration;
 
-const ANSWER_TIMEOUT: Duration = Duration::from_secs(5);
-/// For questions about targets, whose next slots are near.
-const BRIEF_TIMEOUT: Duration = Duration::from_secs(2);
-/// The labels of this many targets fit into one answer.
-const LENT_AT_ONCE: usize = 500;
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(5);
+/// The timeout of requests about targets. It is short because their next scrapes are due soon.
+const TARGET_REQUEST_TIMEOUT: Duration = Duration::from_secs(2);
+/// The most targets in one `Lend` request, so that their labels fit into the response.
+const LEND_TARGETS_MAX: usize = 500;
 
-type Targets = Vec<(u64, String)>;
+/// Targets, each given by its key and its `job` label.
+type TargetKeys = Vec<(u64, String)>;
 
-impl From<Notice> for Request {
-    fn from(notice: Notice) -> Self {
+impl From<StopNotice> for Request {
+    fn from(notice: StopNotice) -> Self {
         match notice {
-            Notice::Moved { from, to } => Self::LogMoved { from, to },
-            Notice::Left { node } => Self::Left { node },
-            Notice::Stays { node } => Self::LogStays { node },
+            StopNotice::Moved { from, to } => Self::LogMoved { from, to },
+            StopNotice::Left { node } => Self::Left { node },
+            StopNotice::Stays { node } => Self::LogStays { node },
         }
     }
 }
 
-fn to_wire(marks: Vec<Mark>) -> Vec<peers::Mark> {
-    Vec::from_iter((marks.into_iter()).map(|Mark { id, ends }| peers::Mark { id, ends }))
+fn to_wire(marks: Vec<FenceMark>) -> Vec<peers::Mark> {
+    Vec::from_iter(
+        marks
+            .into_iter()
+            .map(|FenceMark { id, ends }| peers::Mark { id, ends }),
+    )
 }
 
-fn from_wire(marks: Vec<peers::Mark>) -> Vec<Mark> {
-    Vec::from_iter((marks.into_iter()).map(|peers::Mark { id, ends }| Mark { id, ends }))
+fn from_wire(marks: Vec<peers::Mark>) -> Vec<FenceMark> {
+    Vec::from_iter(
+        marks
+            .into_iter()
+            .map(|peers::Mark { id, ends }| FenceMark { id, ends }),
+    )
 }
 
-pub(super) async fn ask_once(peers: &GossipPeers, node: &str, question: Question) -> Reply {
-    let to = (peers, node);
+pub(super) async fn send_peer_request(
+    peers: &GossipPeers,
+    node: &str,
+    query: PeerRequest,
+) -> Reply {
     let done = |()| Reply::Done;
-    let reply = match question {
-        // It has only the stream's own time limits, which begin once it has left this node.
-        Question::Watch(watch) => {
+    let reply = match query {
+        // A watch gets no timeout here. The stream's own timeouts apply, which only begin once the
+        // request has left this node.
+        PeerRequest::Watch(watch) => {
             let request = Request::Watch(watch);
-            let status = requests::ask(peers, node, (&request, &[]), Duration::MAX).await;
+            let status = requests::ask(peers, node, &request, &[], Duration::MAX).await;
             status.map(|status: Option<_>| status.map_or(Reply::Failed, Reply::Status))
         }
-        Question::Marks(log, ids) => ask_about(to, log, peers::Question::Marks(ids)).await,
-        Question::Lacking(log, marks) => {
-            ask_about(to, log, peers::Question::Lacking(to_wire(marks))).await
+        PeerRequest::Marks(wal, ids) => {
+            ask_about_wal(peers, node, wal, peers::Question::Marks(ids)).await
         }
-        Question::MovedLogs => request(to, Request::MovedLogs).await.map(Reply::MovedLogs),
-        Question::Destinations => {
-            (request(to, Request::Destinations).await).map(Reply::Destinations)
+        PeerRequest::Unacknowledged(wal, marks) => {
+            ask_about_wal(peers, node, wal, peers::Question::Lacking(to_wire(marks))).await
         }
-        Question::Progress(log) => {
-            (request(to, Request::Progress { log }).await).map(Reply::Progress)
-        }
-        Question::PutOff => request(to, Request::PutOff).await.map(Reply::PutOff),
-        Question::Notices => request(to, Request::Notices).await.map(Reply::Notices),
-        Question::Hear(notice) => request(to, notice.into()).await.map(done),
-        Question::Forget(node) => request(to, Request::Forget { node }).await.map(done),
+        PeerRequest::MovedWals => request(peers, node, Request::MovedLogs)
+            .await
+            .map(Reply::MovedWals),
+        PeerRequest::Destinations => request(peers, node, Request::Destinations)
+            .await
+            .map(Reply::Destinations),
+        PeerRequest::Progress(wal) => request(peers, node, Request::Progress { log: wal })
+            .await
+            .map(Reply::Progress),
+        PeerRequest::Throttled => request(peers, node, Request::PutOff)
+            .await
+            .map(Reply::Throttled),
+        PeerRequest::Notices => request(peers, node, Request::Notices)
+            .await
+            .map(Reply::Notices),
+        PeerRequest::Notify(notice) => request(peers, node, notice.into()).await.map(done),
+        PeerRequest::ForgetNode(dead) => request(peers, node, Request::Forget { node: dead })
+            .await
+            .map(done),
     };
     reply.unwrap_or_else(|error| match error {
         AskError::Unsupported(_) => Reply::Unsupported,
@@ -70,19 +96,19 @@ pub(super) async fn ask_once(peers: &GossipPeers, node: &str, question: Question
     })
 }
 
-/// Sends encoded last scrapes to another node.
-pub(super) async fn deliver(
+/// Sends a handover to another node. `bytes` encode the last scrape of each target.
+pub(super) async fn send_handover(
     peers: Arc<GossipPeers>,
     node: String,
-    passage: Passage,
+    passage: HandoverKind,
     bytes: Vec<u8>,
 ) -> Reply {
     let (request, timeout) = match passage {
-        Passage::Direct => {
+        HandoverKind::Direct => {
             let sent = peers.hand_over(node.into(), bytes).await;
             return sent.map_or_else(Reply::Undelivered, |()| Reply::Done);
         }
-        Passage::Forward {
+        HandoverKind::Forward {
             from,
             id,
             has_same_keys,
@@ -92,11 +118,14 @@ pub(super) async fn deliver(
                 id,
                 has_same_keys,
             },
-            ANSWER_TIMEOUT,
+            RESPONSE_TIMEOUT,
         ),
-        Passage::PassOn { id, unsent_in } => (Request::PassOn { id, unsent_in }, BRIEF_TIMEOUT),
+        HandoverKind::PassOn {
+            id,
+            awaited_wal: unsent_in,
+        } => (Request::PassOn { id, unsent_in }, TARGET_REQUEST_TIMEOUT),
     };
-    match requests::ask(&*peers, &node, (&request, &bytes), timeout).await {
+    match requests::ask(&*peers, &node, &request, &bytes, timeout).await {
         Ok(()) => Reply::Done,
         Err(AskError::Unsupported(_)) => Reply::Unsupported,
         Err(AskError::Unavailable(error)) => {
@@ -106,84 +135,126 @@ pub(super) async fn deliver(
     }
 }
 
-pub(super) async fn borrow(peers: Arc<GossipPeers>, node: String, targets: Targets) -> Reply {
-    let parts = targets.chunks(LENT_AT_ONCE).map(Vec::from);
+/// Asks the previous owner of `targets` how to scrape them, since this node has not discovered
+/// them.
+pub(super) async fn borrow_targets(
+    peers: Arc<GossipPeers>,
+    node: String,
+    targets: TargetKeys,
+) -> Reply {
+    let parts = targets.chunks(LEND_TARGETS_MAX).map(Vec::from);
     let all = Vec::from_iter(parts.map(|targets| Request::Lend { targets }));
-    let ask = |it| requests::ask::<Vec<Lent>>(&*peers, &node, (it, &[]), BRIEF_TIMEOUT);
-    let answers = join_all(all.iter().map(ask)).await;
-    Reply::Lent(answers.into_iter().flatten().flatten().collect())
+    let ask = |request| {
+        requests::ask::<Vec<LentTarget>>(&*peers, &node, request, &[], TARGET_REQUEST_TIMEOUT)
+    };
+    let responses = join_all(all.iter().map(ask)).await;
+    Reply::LentTargets(responses.into_iter().flatten().flatten().collect())
 }
 
-pub(super) async fn owners(peers: Arc<GossipPeers>, nodes: Vec<String>, targets: Targets) -> Reply {
+pub(super) async fn ask_owners(
+    peers: Arc<GossipPeers>,
+    nodes: Vec<String>,
+    targets: TargetKeys,
+) -> Reply {
     let request = &Request::Owners { targets };
-    let ask = |name| requests::ask(&*peers, name, (request, &[]), BRIEF_TIMEOUT);
-    let mut answers = join_all(nodes.iter().map(|name| ask(name))).await;
-    answers.retain(|answer| !matches!(answer, Err(AskError::Unsupported(_))));
-    Reply::Owners(answers.into_iter().map(Result::unwrap_or_default).collect())
+    let ask = |name| requests::ask(&*peers, name, request, &[], TARGET_REQUEST_TIMEOUT);
+    let mut responses = join_all(nodes.iter().map(|name| ask(name))).await;
+    responses.retain(|response| !matches!(response, Err(AskError::Unsupported(_))));
+    Reply::Owners(
+        responses
+            .into_iter()
+            .map(Result::unwrap_or_default)
+            .collect(),
+    )
 }
 
 async fn request<T: DeserializeOwned>(
-    (peers, node): (&GossipPeers, &str),
+    peers: &GossipPeers,
+    node: &str,
     request: Request,
 ) -> Result<T, AskError> {
-    requests::ask(peers, node, (&request, &[]), ANSWER_TIMEOUT).await
+    requests::ask(peers, node, &request, &[], RESPONSE_TIMEOUT).await
 }
 
-async fn ask_about(
-    to: (&GossipPeers, &str),
-    log: LogId,
-    question: peers::Question,
+async fn ask_about_wal(
+    peers: &GossipPeers,
+    node: &str,
+    wal: WalId,
+    query: peers::Question,
 ) -> Result<Reply, AskError> {
-    let answer = match log {
-        Some(log) => request(to, Request::AboutLog { log, question }).await?,
-        None => Some(peers::ask(to.0, to.1, &question, ANSWER_TIMEOUT).await?),
+    let response = match wal {
+        Some(wal) => {
+            request(
+                peers,
+                node,
+                Request::AboutLog {
+                    log: wal,
+                    question: query,
+                },
+            )
+            .await?
+        }
+        None => Some(peers::ask(peers, node, &query, RESPONSE_TIMEOUT).await?),
     };
-    Ok(match answer {
+    Ok(match response {
         None => Reply::Sent,
         Some(Answer::Marks(marks)) => Reply::Marks(from_wire(marks)),
-        Some(Answer::Lacking(lacking)) => Reply::Lacking(lacking),
+        Some(Answer::Lacking(unacknowledged)) => Reply::Unacknowledged(unacknowledged),
         Some(Answer::Refused(_)) => Reply::Failed,
         Some(_) => Reply::Unsupported,
     })
 }
 
-/// Custody's question for one about an adopted log, if it is one.
-pub(in super::super) fn about_log(log: String, question: peers::Question) -> Option<Question> {
-    match question {
-        peers::Question::Marks(ids) => Some(Question::Marks(Some(log), ids)),
-        peers::Question::Lacking(marks) => Some(Question::Lacking(Some(log), from_wire(marks))),
+/// Converts a peer's request about the adopted WAL `wal` into a request for `Custody`. Returns
+/// `None` for kinds of request that do not concern a WAL.
+pub(in super::super) fn adopted_wal_request(
+    wal: String,
+    request: peers::Question,
+) -> Option<PeerRequest> {
+    match request {
+        peers::Question::Marks(ids) => Some(PeerRequest::Marks(Some(wal), ids)),
+        peers::Question::Lacking(marks) => {
+            Some(PeerRequest::Unacknowledged(Some(wal), from_wire(marks)))
+        }
         _ => None,
     }
 }
 
-/// The reply to a `Request`.
-pub(in super::super) fn encoded(reply: Reply) -> Vec<u8> {
+/// Encodes a reply of `Custody` as the response to a peer's `Request`.
+pub(in super::super) fn encode_reply(reply: Reply) -> Vec<u8> {
     match reply {
         Reply::Done | Reply::Sent => encode(&(), &[]),
         Reply::Marks(marks) => encode(&Answer::Marks(to_wire(marks)), &[]),
-        Reply::Lacking(lacking) => encode(&Answer::Lacking(lacking), &[]),
-        Reply::MovedLogs(moves) => encode(&moves, &[]),
+        Reply::Unacknowledged(unacknowledged) => encode(&Answer::Lacking(unacknowledged), &[]),
+        Reply::MovedWals(moves) => encode(&moves, &[]),
         Reply::Destinations(all) => encode(&all, &[]),
         Reply::Progress(all) => encode(&all, &[]),
-        Reply::PutOff(all) => encode(&all, &[]),
+        Reply::Throttled(all) => encode(&all, &[]),
         Reply::Notices(heard) => encode(&heard, &[]),
         _ => encode(&Answer::Refused("the node cannot answer now".into()), &[]),
     }
 }
 
 impl Custodian {
-    /// Answers a query about the node's own log. If that is not possible, it is dropped.
-    pub(in crate::control) fn answer_query(&self, query: Query) {
-        let question = match &query {
-            Query::Marks(ids, _) => Question::Marks(None, ids.clone()),
-            Query::Lacking { marks, .. } => Question::Lacking(None, from_wire(marks.clone())),
+    /// Responds to a query about the node's own WAL. If that fails, the query's reply channel is
+    /// dropped.
+    pub(in crate::control) fn respond_to_query(&self, query: ControlRequest) {
+        let request = match &query {
+            ControlRequest::Marks(ids, _) => PeerRequest::Marks(None, ids.clone()),
+            ControlRequest::Unacknowledged { marks, .. } => {
+                PeerRequest::Unacknowledged(None, from_wire(marks.clone()))
+            }
             _ => return,
         };
-        let finished = self.call(|custody, now| custody.answer(question, now));
+        let finished = self.call(|custody, now| custody.respond(request, now));
         task::spawn(async move {
             match (query, finished.await) {
-                (Query::Marks(_, answer), Reply::Marks(marks)) => drop(answer.send(to_wire(marks))),
-                (Query::Lacking { answer, .. }, Reply::Lacking(all)) => drop(answer.send(all)),
+                (ControlRequest::Marks(_, reply), Reply::Marks(marks)) => {
+                    drop(reply.send(to_wire(marks)))
+                }
+                (ControlRequest::Unacknowledged { reply, .. }, Reply::Unacknowledged(all)) => {
+                    drop(reply.send(all))
+                }
                 _ => {}
             }
         });

@@ -4,27 +4,29 @@ use crate::control::clustering::gossip::GossipPeers;
 use crate::control::clustering::requests::{self, Request};
 use futures_util::future::join_all;
 use ringscrape_api::cluster::peers::{Answer, Question, ask};
-use ringscrape_cluster::fitness::{Asking, Report, TargetHealth};
+use ringscrape_cluster::fitness::{CheckScope, Report, TargetHealth};
 use ringscrape_shard::internal::Condition;
 use std::sync::Arc;
 use std::time::Duration;
 
-const ANSWER_TIMEOUT: Duration = Duration::from_secs(2);
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// The result of one check.
-pub(in crate::control) struct Round {
-    /// Each shard's health counters; `None` if a shard did not answer.
-    pub(super) conditions: Option<Vec<Condition>>,
-    pub(super) asked: Asking,
-    pub(super) peers: Vec<(Arc<str>, Option<Report>)>,
-    /// The health of this node's targets, if it was asked for and all shards answered.
+/// The data collected for one health check.
+pub(in crate::control) struct HealthCheckResult {
+    /// Each shard's health counters; `None` if a shard did not respond.
+    pub(super) shard_health: Option<Vec<Condition>>,
+    pub(super) scope: CheckScope,
+    pub(super) peer_reports: Vec<(Arc<str>, Option<Report>)>,
+    /// The health of this node's targets, if it was requested and all shards responded.
     pub(super) own_targets: Option<Vec<TargetHealth>>,
-    /// The health on the peers of targets that this node has given up.
+    /// The health of the targets that this node has given up, as seen by the peers that now scrape
+    /// them.
     pub(super) moved_targets: Vec<TargetHealth>,
 }
 
-/// Asks the peers that scrape how these targets fare there. Older releases know this question too.
-pub(super) async fn ask_about_targets(
+/// Asks the peers that are scraping whether the targets with these `keys` are up. Older releases
+/// support this request too.
+pub(super) async fn fetch_target_health(
     peers: &GossipPeers,
     reports: &[(Arc<str>, Option<Report>)],
     keys: Vec<u64>,
@@ -32,23 +34,25 @@ pub(super) async fn ask_about_targets(
     if keys.is_empty() {
         return Vec::new();
     }
-    let (question, mut asked, mut all) = (Question::Health(keys), Vec::new(), Vec::new());
+    let request = Question::Health(keys);
+    let mut asked = Vec::new();
+    let mut all = Vec::new();
     for (name, report) in reports {
-        if report.as_ref().is_some_and(|one| one.is_scraping) {
-            asked.push(ask(peers, name, &question, ANSWER_TIMEOUT));
+        if report.as_ref().is_some_and(|report| report.is_scraping) {
+            asked.push(ask(peers, name, &request, RESPONSE_TIMEOUT));
         }
     }
-    for answer in join_all(asked).await {
-        if let Ok(Answer::Health { found, .. }) = answer {
+    for response in join_all(asked).await {
+        if let Ok(Answer::Health { found, .. }) = response {
             let is_up = |word: &str| matches!(word, "up" | "down").then_some(word == "up");
-            all.extend(found.iter().map(|(key, one)| (*key, is_up(&one.health))));
+            all.extend(found.iter().map(|(key, view)| (*key, is_up(&view.health))));
         }
     }
     all
 }
 
 /// Asks up to `count` peers, chosen at random, for their reports.
-pub(super) async fn ask_peers(
+pub(super) async fn fetch_peer_reports(
     peers: &GossipPeers,
     count: usize,
     own: &Report,
@@ -59,11 +63,11 @@ pub(super) async fn ask_peers(
     let digests = own.digests();
     let request = &Request::Report { digests };
     let ask = |(name, is_active): (Arc<str>, bool)| async move {
-        let asked = requests::ask::<Report>(peers, &name, (request, &[]), ANSWER_TIMEOUT);
+        let asked = requests::ask::<Report>(peers, &name, request, &[], RESPONSE_TIMEOUT);
         let report = asked.await.ok().map(|report| report.with_jobs_of(own));
-        // Leave out an inactive node that does not answer: it has probably stopped.
+        // Leave out an inactive node that does not respond: it has probably stopped.
         (is_active || report.is_some()).then_some((name, report))
     };
-    let asked = peers.running().await.into_iter().take(count).map(ask);
+    let asked = peers.running_peers().await.into_iter().take(count).map(ask);
     join_all(asked).await.into_iter().flatten().collect()
 }

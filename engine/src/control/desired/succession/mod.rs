@@ -1,12 +1,14 @@
-//! Applies `Destination`'s decision to the endpoints of stored configurations.
+//! Decides which endpoint of the stored configurations takes over the backlog of an endpoint that
+//! has changed, using the rules of `Destination`.
 //!
-//! Such an endpoint is shared by all configurations with equal settings, and its identity includes
-//! a hash of them, so each change makes a new one. Its backlog has the samples of all that have
-//! written to it. So it goes to another endpoint only when each of them has named that successor.
+//! Such an endpoint is shared by all configurations with equal settings. Its identity includes a
+//! hash of the settings, so each change makes a new endpoint. Its backlog has the samples of all
+//! its *writers*, the configurations that have used it. So the backlog goes to a *successor* only
+//! if all writers have moved to that same endpoint. The old identity is then *retired*.
 
 use crate::storage::{read_json, replace_file};
 use crate::task;
-use ringscrape_config::{Destination, Endpoint};
+use ringscrape_config::{Destination, Endpoint, EndpointConfig};
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, HashMap, HashSet};
 use std::path::{Path, PathBuf};
@@ -17,24 +19,28 @@ use tracing::warn;
 
 /// The file's name in the storage directory.
 const FILE: &str = "stored-endpoints.json";
-/// How long a configuration that has left an endpoint may still have samples in its backlog.
-const REMEMBERED_MS: i64 = 7 * 24 * 3_600_000;
+/// How long a configuration that has stopped using an endpoint is assumed to have samples in its
+/// backlog.
+const WRITER_RETENTION_MS: i64 = 7 * 24 * 3_600_000;
 /// The least time between two saves, because thousands of configurations may change one by one.
-const SAVE_PAUSE: Duration = Duration::from_millis(500);
-/// Stands for all deleted configurations among the writers, since their names may be used again.
-const DELETED: &str = "";
+const SAVE_INTERVAL_MIN: Duration = Duration::from_millis(500);
+/// The writer name that replaces the names of all deleted configurations, since those may be used
+/// again.
+const DELETED_WRITER: &str = "";
 
-/// What is remembered of an endpoint.
+/// What is saved about one endpoint of the stored configurations.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
 struct Known {
-    /// `None` in the file of an earlier release.
+    /// The endpoint's description; `None` if an earlier release wrote the file.
     destination: Option<Destination>,
-    /// The configurations that have written to it, each with the time at which it stopped.
+    /// The configurations that have written to the endpoint, each with the time at which it
+    /// stopped, if it has.
     writers: BTreeMap<String, Option<i64>>,
-    /// For those that have stopped, the identity of the endpoint that continues it for them.
+    /// For each writer that has stopped, the identity of the endpoint that it uses instead.
     successors: BTreeMap<String, String>,
-    /// The identities of the endpoints whose backlog it has taken over, each with the time of that.
+    /// The identities of the endpoints whose backlogs this endpoint has taken over, each with the
+    /// time of the takeover.
     former: Vec<(String, i64)>,
 }
 
@@ -44,7 +50,7 @@ impl Known {
     }
 
     /// The successor on which all writers agree.
-    fn heir(&self) -> Option<&String> {
+    fn agreed_successor(&self) -> Option<&String> {
         let mut named = self.writers.keys().map(|name| self.successors.get(name));
         let first = named.next()??;
         named.all(|other| other == Some(first)).then_some(first)
@@ -52,119 +58,142 @@ impl Known {
 }
 
 /// The content of the file, by the endpoints' identities.
-type Saved = BTreeMap<String, Known>;
+type SavedHistories = BTreeMap<String, Known>;
 
 /// A stored configuration's name, and its endpoints if it runs.
-pub(super) type Stored<'a> = (&'a str, Option<&'a [Arc<Endpoint>]>);
+pub(super) type ConfigEndpoints<'a> = (&'a str, Option<&'a [Arc<Endpoint>]>);
 
 /// The endpoints that stored configurations use or have used.
 #[derive(Debug, Default)]
-pub(super) struct Succession {
-    known: Arc<Mutex<Saved>>,
-    /// The identities whose records in the log now belong to another endpoint.
+pub(super) struct EndpointSuccession {
+    histories: Arc<Mutex<SavedHistories>>,
+    /// The identities whose records in the WAL now belong to another endpoint.
     retired: HashSet<String>,
     changes: Option<mpsc::Sender<()>>,
 }
 
-impl Succession {
+impl EndpointSuccession {
     /// Reads the file and starts the task that updates it.
     pub(super) fn open(storage_path: &Path) -> Self {
         let path = storage_path.join(FILE);
-        let known: Saved = read_json(&path);
-        let (retired, known) = (retired(&known), Arc::new(Mutex::new(known)));
+        let known: SavedHistories = read_json(&path);
+        let retired = retired(&known);
+        let known = Arc::new(Mutex::new(known));
         let (changes, changed) = mpsc::channel(1);
         task::spawn(save_changes(path, known.clone(), changed));
         Self {
-            known,
+            histories: known,
             retired,
             changes: Some(changes),
         }
     }
 
-    /// Decides which endpoints continue others, given all stored configurations.
-    pub(super) fn settle<'a>(&mut self, all: impl Iterator<Item = Stored<'a>>, now_ms: i64) {
-        let mut known = lock(&self.known);
+    /// Decides which endpoints take over the backlogs of others, given all stored configurations.
+    pub(super) fn decide_successors<'a>(
+        &mut self,
+        all: impl Iterator<Item = ConfigEndpoints<'a>>,
+        now_ms: i64,
+    ) {
+        let mut known = lock(&self.histories);
         let before = known.clone();
-        let is_recent = |since_ms: i64| now_ms.saturating_sub(since_ms) < REMEMBERED_MS;
-        known.retain(|_, one| {
-            one.former.retain(|(_, since_ms)| is_recent(*since_ms));
-            one.writers.retain(|_, end_ms| end_ms.is_none_or(is_recent));
-            (one.successors).retain(|name, _| one.writers.contains_key(name));
-            !one.writers.is_empty()
+        let is_recent = |since_ms: i64| now_ms.saturating_sub(since_ms) < WRITER_RETENTION_MS;
+        known.retain(|_, known| {
+            known.former.retain(|(_, since_ms)| is_recent(*since_ms));
+            known
+                .writers
+                .retain(|_, end_ms| end_ms.is_none_or(is_recent));
+            known
+                .successors
+                .retain(|name, _| known.writers.contains_key(name));
+            !known.writers.is_empty()
         });
         self.retired = retired(&known);
         let mut written = HashMap::<&str, Vec<&String>>::new();
-        for (identity, one) in &before {
-            for name in one.writers.keys().filter(|name| *name != DELETED) {
+        for (identity, known) in &before {
+            for name in known.writers.keys().filter(|name| *name != DELETED_WRITER) {
                 written.entry(name).or_default().push(identity);
             }
         }
         for (name, endpoints) in all {
             let written = written.remove(name).unwrap_or_default();
             if let Some(endpoints) = endpoints {
-                self.follow(&mut known, (name, endpoints), &written, now_ms);
+                self.record_endpoints(&mut known, name, endpoints, &written, now_ms);
             }
         }
         for name in written.keys() {
-            forget(&mut known, name, &written[name], now_ms);
+            mark_writer_deleted(&mut known, name, &written[name], now_ms);
         }
         for identity in before.keys() {
-            hand_over(&mut known, identity, &before, now_ms);
+            pass_backlog_to_successor(&mut known, identity, &before, now_ms);
         }
         self.retired = retired(&known);
         if *known != before {
-            self.changed();
+            self.request_save();
         }
     }
 
-    /// Notes a change of one configuration, which is deleted if `stored` is `None`. Returns whether
-    /// `settle` must follow, which takes time with thousands of them.
-    pub(super) fn note(&self, name: &str, stored: Option<Stored<'_>>, now_ms: i64) -> bool {
-        let mut known = lock(&self.known);
+    /// Records a change of one configuration; `stored` is `None` if it was deleted. Returns whether
+    /// `decide_successors` must be called, which is slow with thousands of configurations.
+    pub(super) fn note_changed_config(
+        &self,
+        name: &str,
+        stored: Option<ConfigEndpoints<'_>>,
+        now_ms: i64,
+    ) -> bool {
+        let mut known = lock(&self.histories);
         let written = known
             .iter()
-            .filter(|(_, one)| one.writers.contains_key(name));
+            .filter(|(_, known)| known.writers.contains_key(name));
         let written = Vec::from_iter(written.map(|(identity, _)| identity.clone()));
         let written = Vec::from_iter(&written);
         match stored {
-            None => forget(&mut known, name, &written, now_ms),
+            None => mark_writer_deleted(&mut known, name, &written, now_ms),
             Some((_, None)) => return false,
             Some((_, Some(endpoints))) => {
-                let is_new = |one| !known.contains_key(&self.identity_of(one));
-                if own(endpoints).any(is_new) {
+                let is_new = |endpoint| !known.contains_key(&self.identity_of(&endpoint));
+                if own_endpoints(endpoints).any(is_new) {
                     return true;
                 }
-                self.follow(&mut known, (name, endpoints), &written, now_ms);
+                self.record_endpoints(&mut known, name, endpoints, &written, now_ms);
             }
         }
-        self.changed();
-        written.iter().any(|one| known[*one].heir().is_some())
+        self.request_save();
+        written
+            .iter()
+            .any(|identity| known[*identity].agreed_successor().is_some())
     }
 
-    /// Records that a configuration, which has written to the endpoints `written`, now has these.
-    fn follow(
+    /// Records that the configuration `name` now uses `endpoints`, and which of them succeed the
+    /// endpoints that it has `written` to before.
+    fn record_endpoints(
         &self,
-        known: &mut Saved,
-        (name, endpoints): (&str, &[Arc<Endpoint>]),
+        known: &mut SavedHistories,
+        name: &str,
+        endpoints: &[Arc<Endpoint>],
         written: &[&String],
         now_ms: i64,
     ) {
-        let is_used = |one: &Known| one.writers.get(name) == Some(&None);
-        let used = (written.iter()).filter(|one| known.get(**one).is_some_and(is_used));
-        let used = Vec::from_iter(used.map(|one| (*one).clone()));
-        let identities = Vec::from_iter(own(endpoints).map(|one| self.identity_of(one)));
-        for (endpoint, identity) in own(endpoints).zip(&identities) {
-            let one = known.entry(identity.clone()).or_default();
-            let describe = || Destination::of(endpoint);
-            one.destination.get_or_insert_with(describe);
-            one.writers.insert(name.to_owned(), None);
-            one.successors.remove(name);
+        let is_used = |known: &Known| known.writers.get(name) == Some(&None);
+        let used = written
+            .iter()
+            .filter(|identity| known.get(**identity).is_some_and(is_used));
+        let used = Vec::from_iter(used.map(|identity| (*identity).clone()));
+        let identities =
+            Vec::from_iter(own_endpoints(endpoints).map(|endpoint| self.identity_of(&endpoint)));
+        for (endpoint, identity) in own_endpoints(endpoints).zip(&identities) {
+            let history = known.entry(identity.clone()).or_default();
+            let describe = || Destination::of(&endpoint);
+            history.destination.get_or_insert_with(describe);
+            history.writers.insert(name.to_owned(), None);
+            history.successors.remove(name);
         }
-        if used.iter().all(|one| identities.contains(one)) {
+        if used.iter().all(|identity| identities.contains(identity)) {
             return;
         }
         let describe = |identities: &[String]| {
-            let described = identities.iter().map(|one| known[one].destination.clone());
+            let described = identities
+                .iter()
+                .map(|identity| known[identity].destination.clone());
             Vec::from_iter(described.map(Option::unwrap_or_default))
         };
         let successors =
@@ -174,40 +203,43 @@ impl Succession {
                 continue;
             }
             for identity in written {
-                let Some(one) = known.get_mut(*identity) else {
+                let Some(history) = known.get_mut(*identity) else {
                     continue;
                 };
                 if *identity == old {
-                    one.writers.insert(name.to_owned(), Some(now_ms));
-                } else if one.successors.get(name) != Some(old) {
+                    history.writers.insert(name.to_owned(), Some(now_ms));
+                } else if history.successors.get(name) != Some(old) {
                     continue;
                 }
                 match at {
-                    Some(at) => one.successors.insert(name.into(), identities[at].clone()),
-                    None => one.successors.remove(name),
+                    Some(at) => history
+                        .successors
+                        .insert(name.into(), identities[at].clone()),
+                    None => history.successors.remove(name),
                 };
             }
         }
     }
 
-    /// The endpoint as it must run: with the identities whose backlog it has taken over.
-    pub(super) fn resolve(&self, endpoint: &Arc<Endpoint>) -> Arc<Endpoint> {
+    /// Returns the endpoint with its effective identity, and with the identities whose backlogs it
+    /// has taken over.
+    pub(super) fn resolve(&self, endpoint: &Arc<EndpointConfig>) -> Arc<EndpointConfig> {
         if self.retired.is_empty() {
             return endpoint.clone();
         }
         let identity = self.identity_of(endpoint);
-        match lock(&self.known).get(&identity) {
-            Some(one) if identity != endpoint.identity || !one.former.is_empty() => {
-                renamed(endpoint, &identity, &one.former_identities())
+        match lock(&self.histories).get(&identity) {
+            Some(known) if identity != endpoint.identity || !known.former.is_empty() => {
+                renamed(endpoint, &identity, &known.former_identities())
             }
             None if identity != endpoint.identity => renamed(endpoint, &identity, &[]),
             _ => endpoint.clone(),
         }
     }
 
-    /// A configuration that comes with retired settings gets another identity, or their successor
-    /// would send its samples too.
-    fn identity_of(&self, endpoint: &Endpoint) -> String {
+    /// The endpoint's effective identity. A `+` is appended to an identity that is retired, or the
+    /// retired identity's successor would send this endpoint's samples too.
+    fn identity_of(&self, endpoint: &EndpointConfig) -> String {
         let mut identity = endpoint.identity.clone();
         while self.retired.contains(&identity) {
             identity.push('+');
@@ -215,7 +247,7 @@ impl Succession {
         identity
     }
 
-    fn changed(&self) {
+    fn request_save(&self) {
         if let Some(changes) = &self.changes {
             // A full channel means that a save is due anyway.
             let _ = changes.try_send(());
@@ -223,33 +255,49 @@ impl Succession {
     }
 }
 
-/// Leaves out the endpoints of the node's file.
-fn own(endpoints: &[Arc<Endpoint>]) -> impl Iterator<Item = &Endpoint> {
-    let all = endpoints.iter().map(|one| &**one);
-    all.filter(|one| Destination::is_stored_identity(&one.identity))
+/// The endpoints that a stored configuration defines itself, without those of the node's file.
+fn own_endpoints(endpoints: &[Arc<Endpoint>]) -> impl Iterator<Item = EndpointConfig> {
+    endpoints
+        .iter()
+        .filter(|endpoint| Destination::is_stored_identity(&endpoint.identity))
+        .map(|endpoint| EndpointConfig::from(&**endpoint))
 }
 
-/// Keeps the samples of a deleted configuration from the next one of its name.
-fn forget(known: &mut Saved, name: &str, written: &[&String], now_ms: i64) {
+/// Marks the writer `name` as deleted, so that a new configuration of that name does not take over
+/// its samples.
+fn mark_writer_deleted(known: &mut SavedHistories, name: &str, written: &[&String], now_ms: i64) {
     for identity in written {
-        if let Some(one) = known.get_mut(*identity)
-            && let Some(end_ms) = one.writers.remove(name)
+        if let Some(history) = known.get_mut(*identity)
+            && let Some(end_ms) = history.writers.remove(name)
         {
-            one.successors.remove(name);
-            let latest = one.writers.entry(DELETED.to_owned()).or_default();
+            history.successors.remove(name);
+            let latest = history
+                .writers
+                .entry(DELETED_WRITER.to_owned())
+                .or_default();
             *latest = (*latest).max(end_ms.or(Some(now_ms)));
         }
     }
 }
 
-/// Gives an endpoint's identities to its heir, if it has one.
-fn hand_over(known: &mut Saved, identity: &str, before: &Saved, now_ms: i64) {
-    let Some(mut to) = known.get(identity).and_then(Known::heir).cloned() else {
+/// If all writers of the endpoint `identity` agree on a successor, retires it, and passes its
+/// identity and its former identities to the successor.
+fn pass_backlog_to_successor(
+    known: &mut SavedHistories,
+    identity: &str,
+    before: &SavedHistories,
+    now_ms: i64,
+) {
+    let Some(mut to) = known
+        .get(identity)
+        .and_then(Known::agreed_successor)
+        .cloned()
+    else {
         return;
     };
     let Some((mut heir, old)) = known
         .remove(&to)
-        .and_then(|it| Some((it, known.remove(identity)?)))
+        .and_then(|history| Some((history, known.remove(identity)?)))
     else {
         return;
     };
@@ -257,12 +305,16 @@ fn hand_over(known: &mut Saved, identity: &str, before: &Saved, now_ms: i64) {
         .into_iter()
         .chain(old.former);
     heir.former.splice(..0, taken);
-    // A return to earlier settings gets their identity back, since `identity_of` finds the first
-    // that is not retired.
-    let is_earlier = |(one, _): &(String, i64)| to.strip_prefix(one).is_some_and(is_plus);
+    // If the successor has returned to earlier settings, give it their original identity back,
+    // since `identity_of` picks the first identity that is not retired.
+    let is_earlier =
+        |(former, _): &(String, i64)| to.strip_prefix(former).is_some_and(is_only_plus_signs);
     if let Some(at) = heir.former.iter().position(is_earlier) {
         let earlier = heir.former.remove(at).0;
-        for successor in known.values_mut().flat_map(|it| it.successors.values_mut()) {
+        for successor in known
+            .values_mut()
+            .flat_map(|known| known.successors.values_mut())
+        {
             if *successor == to {
                 successor.clone_from(&earlier);
             }
@@ -274,27 +326,31 @@ fn hand_over(known: &mut Saved, identity: &str, before: &Saved, now_ms: i64) {
     known.insert(to, heir);
 }
 
-fn is_plus(rest: &str) -> bool {
+fn is_only_plus_signs(rest: &str) -> bool {
     rest.bytes().all(|byte| byte == b'+')
 }
 
-fn lock(known: &Mutex<Saved>) -> MutexGuard<'_, Saved> {
+fn lock(known: &Mutex<SavedHistories>) -> MutexGuard<'_, SavedHistories> {
     known.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
-fn retired(known: &Saved) -> HashSet<String> {
+fn retired(known: &SavedHistories) -> HashSet<String> {
     known.values().flat_map(Known::former_identities).collect()
 }
 
-fn renamed(endpoint: &Endpoint, identity: &str, former: &[String]) -> Arc<Endpoint> {
-    Arc::new(Endpoint {
+fn renamed(endpoint: &EndpointConfig, identity: &str, former: &[String]) -> Arc<EndpointConfig> {
+    Arc::new(EndpointConfig {
         identity: identity.to_owned(),
         former_identities: former.to_vec(),
         ..endpoint.clone()
     })
 }
 
-async fn save_changes(path: PathBuf, known: Arc<Mutex<Saved>>, mut changed: mpsc::Receiver<()>) {
+async fn save_changes(
+    path: PathBuf,
+    known: Arc<Mutex<SavedHistories>>,
+    mut changed: mpsc::Receiver<()>,
+) {
     while changed.recv().await.is_some() {
         // Serialising a map with string keys cannot fail.
         let text = serde_json::to_vec(&*lock(&known)).unwrap_or_default();
@@ -305,7 +361,7 @@ async fn save_changes(path: PathBuf, known: Arc<Mutex<Saved>>, mut changed: mpsc
                  this node is down will not send its backlog"
             );
         }
-        tokio::time::sleep(SAVE_PAUSE).await;
+        tokio::time::sleep(SAVE_INTERVAL_MIN).await;
     }
 }
 

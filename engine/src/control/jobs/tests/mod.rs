@@ -18,20 +18,20 @@ pub(in super::super) fn new_route() -> Arc<Route> {
     })
 }
 
-pub(in super::super) fn configured(job: &str, of: Option<&str>) -> Configured {
+pub(in super::super) fn configured(job: &str, of: Option<&str>) -> ConfiguredJob {
     let text = format!("scrape_configs: [{{job_name: {job}}}]");
     let config = Config::parse(Path::new("/r.yml"), &text, &|_| None).unwrap();
-    Configured {
+    ConfiguredJob {
         config: config.scrape_configs[0].clone(),
         route: new_route(),
         stored_in: of.map(Arc::from),
-        nth: 0,
+        position: 0,
     }
 }
 
-pub(in super::super) fn found(job: &str, targets: usize) -> Update {
+pub(in super::super) fn found(job: &str, targets: usize) -> DiscoveryUpdate {
     let address = |n| Labels::from_pairs([("__address__", format!("h{n}:1"))]);
-    Update {
+    DiscoveryUpdate {
         job_name: job.into(),
         groups: vec![Arc::new(TargetGroup {
             source: "0".into(),
@@ -47,12 +47,13 @@ pub(in super::super) fn found(job: &str, targets: usize) -> Update {
 /// Returns each added target's job and whether its scrapes are forced to fail, and how each removed
 /// target's series end.
 fn sent(changes: Vec<Change>) -> (Vec<(String, bool)>, Vec<Ending>) {
-    let (mut added, mut removed) = (Vec::new(), Vec::new());
+    let mut added = Vec::new();
+    let mut removed = Vec::new();
     for (gone, new) in changes.into_iter().flatten() {
-        removed.extend(gone.into_iter().map(|one| one.series));
-        added.extend(new.into_iter().map(|one| {
-            let job = one.target.scrape_config.job_name.clone();
-            (job, one.forced_error.is_some())
+        removed.extend(gone.into_iter().map(|removal| removal.series));
+        added.extend(new.into_iter().map(|assignment| {
+            let job = assignment.target.scrape_config.job_name.clone();
+            (job, assignment.forced_error.is_some())
         }));
     }
     added.sort();
@@ -62,7 +63,8 @@ fn sent(changes: Vec<Change>) -> (Vec<(String, bool)>, Vec<Ending>) {
 #[test]
 fn a_configuration_that_comes_or_goes_touches_no_other_one() {
     let mut jobs = Jobs::new(2);
-    let (a, b) = (configured("a", None), configured("b", Some("x")));
+    let a = configured("a", None);
+    let b = configured("b", Some("x"));
     let c = configured("c", Some("y"));
     assert!(jobs.apply(&[a.clone(), b.clone()], 0, 0).is_empty());
     for job in ["a", "b"] {
@@ -84,7 +86,7 @@ fn a_configuration_that_comes_or_goes_touches_no_other_one() {
     assert_eq!((added.len(), removed), (0, vec![Ending::Stale; 3]));
     assert_eq!(jobs.keys_of("x").count(), 0);
     // Changing a set of endpoints (a route) affects only the job that sends to it.
-    let other = Configured {
+    let other = ConfiguredJob {
         route: new_route(),
         ..c
     };
@@ -101,7 +103,7 @@ fn too_many_targets_fail_all_jobs_of_their_configuration_and_only_those() {
         ("c", Some("x")),
         ("d", Some("y")),
     ];
-    let all: Vec<Configured> = of.map(|(job, of)| configured(job, of)).into();
+    let all: Vec<ConfiguredJob> = of.map(|(job, of)| configured(job, of)).into();
     jobs.apply(&all, 4, 0);
     for job in ["a", "d"] {
         jobs.update(found(job, 4), 1);
@@ -132,10 +134,11 @@ fn too_many_targets_fail_all_jobs_of_their_configuration_and_only_those() {
 }
 
 /// A job that has been given a few more targets than one turn sends, at the time 7.
-fn begin_large_list(job: &Configured) -> (Jobs, usize) {
-    let (mut jobs, count) = (Jobs::new(2), CHECKED_PER_TURN_MAX + 5);
+fn begin_large_list(job: &ConfiguredJob) -> (Jobs, usize) {
+    let mut jobs = Jobs::new(2);
+    let count = CHECKED_PER_TURN_MAX + 5;
     jobs.apply(std::slice::from_ref(job), 0, 0);
-    let touched = jobs.find_targets(found("j", count), Relabelled::default(), 0);
+    let touched = jobs.build_targets(found("j", count), RelabelledTargets::default(), 0);
     assert_eq!(sent(jobs.reconcile(&touched, 7)).0.len(), count - 5);
     (jobs, count)
 }
@@ -143,13 +146,13 @@ fn begin_large_list(job: &Configured) -> (Jobs, usize) {
 #[test]
 fn a_large_change_is_sent_in_turns_that_all_have_the_time_of_the_first() {
     let (mut jobs, count) = begin_large_list(&configured("j", None));
-    assert!(!jobs.have_answered(true));
+    assert!(!jobs.is_discovery_complete(true));
     let rest = jobs.finish(Vec::new()).into_iter().flatten();
     let starts = rest
         .flat_map(|(_, added)| added)
-        .map(|one| one.slots.from_ms);
+        .map(|assignment| assignment.slots.from_ms);
     assert_eq!(Vec::from_iter(starts), [7; 5]);
-    assert!(jobs.have_answered(true));
+    assert!(jobs.is_discovery_complete(true));
     let changes = jobs.apply(&[], 0, 8);
     assert_eq!(jobs.count(), 1);
     assert_eq!(sent(jobs.finish(changes)).1, vec![Ending::Stale; count]);
@@ -169,13 +172,14 @@ fn an_unfinished_change_is_overtaken_by_the_next() {
 
     let (mut jobs, _) = begin_large_list(&job);
     let route = new_route();
-    let changes = jobs.apply(&[Configured { route, ..job }], 0, 8);
+    let changes = jobs.apply(&[ConfiguredJob { route, ..job }], 0, 8);
     assert_eq!(sent(jobs.finish(changes)).0.len(), count);
 }
 
 #[test]
 fn a_reload_sends_only_the_targets_that_its_rules_change() {
-    let (mut jobs, mut job) = (Jobs::new(2), configured("j", None));
+    let mut jobs = Jobs::new(2);
+    let mut job = configured("j", None);
     jobs.apply(std::slice::from_ref(&job), 0, 0);
     jobs.update(found("j", 10), 0);
     let mut reload = |more: &str| {
@@ -202,7 +206,7 @@ fn a_job_yields_the_targets_that_a_monitor_has_and_takes_them_back() {
     let mut jobs = Jobs::new(2);
     let yielding = |monitors: &[&'static str]| {
         let jobs = [("pods".to_owned(), vec!["trusted".to_owned()])];
-        Yielding::of(jobs.into(), monitors.iter().copied())
+        YieldRules::of(jobs.into(), monitors.iter().copied())
     };
     let count = |changes| {
         let (added, removed) = sent(changes);
@@ -218,7 +222,7 @@ fn a_job_yields_the_targets_that_a_monitor_has_and_takes_them_back() {
     assert_eq!(count(jobs.update(found("pods", 9), 4)), (2, 0));
     assert_eq!(jobs.targets().iter().count(), 2 + 7 + 5);
     assert_eq!(count(jobs.update(found(TRUSTED, 6), 5)), (1, 1));
-    jobs.set_yielding(Yielding::default());
+    jobs.set_yielding(YieldRules::default());
     assert_eq!(count(jobs.apply(&all, 0, 6)), (6, 0));
     jobs.set_yielding(yielding(&[TRUSTED, OTHER]));
     assert_eq!(count(jobs.apply(&all, 0, 7)), (0, 6));
@@ -227,10 +231,10 @@ fn a_job_yields_the_targets_that_a_monitor_has_and_takes_them_back() {
 }
 
 /// The job `j` with these further settings.
-fn with_settings(job: &Configured, more: &str) -> Configured {
+fn with_settings(job: &ConfiguredJob, more: &str) -> ConfiguredJob {
     let text = format!("scrape_configs: [{{job_name: j, {more}}}]");
     let config = Config::parse(Path::new("/r.yml"), &text, &|_| None).expect("it is valid");
-    Configured {
+    ConfiguredJob {
         config: config.scrape_configs[0].clone(),
         ..job.clone()
     }
@@ -238,7 +242,8 @@ fn with_settings(job: &Configured, more: &str) -> Configured {
 
 #[test]
 fn a_rule_that_brings_a_job_below_its_target_limit_ends_the_failures() {
-    let (mut jobs, job) = (Jobs::new(2), configured("j", None));
+    let mut jobs = Jobs::new(2);
+    let job = configured("j", None);
     jobs.apply(&[with_settings(&job, "target_limit: 2")], 0, 0);
     let (added, _) = sent(jobs.update(found("j", 3), 1));
     assert_eq!(added, vec![("j".to_owned(), true); 3]);
@@ -251,7 +256,8 @@ fn a_rule_that_brings_a_job_below_its_target_limit_ends_the_failures() {
 
 #[test]
 fn a_job_above_its_target_limit_sends_only_the_targets_that_change() {
-    let (mut jobs, job) = (Jobs::new(2), configured("j", None));
+    let mut jobs = Jobs::new(2);
+    let job = configured("j", None);
     jobs.apply(&[with_settings(&job, "target_limit: 2")], 0, 0);
     jobs.update(found("j", 3), 1);
     let (added, _) = sent(jobs.update(found("j", 4), 2));
@@ -264,7 +270,7 @@ fn yielded_targets_do_not_count_towards_the_target_limit() {
     let job = with_settings(&configured("j", None), "target_limit: 2");
     let mut jobs = Jobs::new(2);
     let yielding = [("j".to_owned(), Vec::new())];
-    jobs.set_yielding(Yielding::of(yielding.into(), [MONITOR].into_iter()));
+    jobs.set_yielding(YieldRules::of(yielding.into(), [MONITOR].into_iter()));
     jobs.apply(&[job, configured(MONITOR, None)], 0, 0);
     jobs.update(found(MONITOR, 3), 1);
     let (added, _) = sent(jobs.update(found("j", 5), 2));
@@ -275,7 +281,8 @@ fn yielded_targets_do_not_count_towards_the_target_limit() {
 
 #[test]
 fn each_step_moves_only_some_targets_and_all_steps_move_those_of_other_nodes() {
-    let (mut jobs, count) = (Jobs::new(2), 2 * CHECKED_PER_TURN_MAX + 1);
+    let mut jobs = Jobs::new(2);
+    let count = 2 * CHECKED_PER_TURN_MAX + 1;
     jobs.apply(&["large", "small"].map(|job| configured(job, None)), 0, 0);
     jobs.update(found("large", count), 0);
     jobs.update(found("small", 50), 0);
@@ -284,13 +291,15 @@ fn each_step_moves_only_some_targets_and_all_steps_move_those_of_other_nodes() {
     let mut state = jobs.begin_reassigning(Some(Arc::new(timeline)), 1);
     let changes = loop {
         let before = jobs.active_count();
-        match jobs.reassign_some(&mut state) {
+        match jobs.reassign_batch(&mut state) {
             Some(changes) => break changes,
             None => assert!(before - jobs.active_count() <= CHECKED_PER_TURN_MAX),
         }
     };
     let targets = jobs.targets();
-    let owners = targets.iter().map(|one| view.owner_of(one.job, &one.spot));
+    let owners = targets
+        .iter()
+        .map(|target| view.owner_of(target.job, &target.placement_key));
     let own = owners.filter(|owner| *owner == Some("node-0")).count();
     let removed: usize = changes.iter().flatten().map(|(gone, _)| gone.len()).sum();
     assert_eq!((jobs.active_count(), removed), (own, count + 50 - own));
@@ -302,7 +311,7 @@ fn it_completes_a_change_that_the_shards_have_only_in_part() {
     let mut jobs = Jobs::new(1);
     jobs.apply(&[configured("j", None)], 0, 0);
     jobs.update(found("j", CHECKED_PER_TURN_MAX + 100), 0);
-    let touched = jobs.find_targets(found("j", 10), Default::default(), 0);
+    let touched = jobs.build_targets(found("j", 10), Default::default(), 0);
     jobs.reconcile(&touched, 1);
     assert!(jobs.is_unfinished());
     jobs.set_timeline(None, 2);

@@ -37,10 +37,10 @@ pub(crate) struct Service {
     pub(super) catalog: Catalog,
     access: Arc<Access>,
     /// When each running configuration was applied, in ms since the Unix epoch.
-    since_ms: HashMap<Arc<str>, i64>,
+    applied_ms: HashMap<Arc<str>, i64>,
     watcher: StoreWatcher,
-    /// Whether the store has answered at least once.
-    has_answered: bool,
+    /// Whether the store has responded at least once.
+    has_responded: bool,
 }
 
 /// Reads the tokens file, if there is one. Does blocking I/O.
@@ -70,7 +70,7 @@ fn rules(config: &Config, settings: &ServiceSettings) -> Result<InstanceRules, S
 }
 
 /// The currently applied stored configurations, and their parser.
-pub(super) struct Texts {
+pub(super) struct StoredSnapshot {
     reader: Arc<Reader>,
     configs: Arc<Configs>,
 }
@@ -89,11 +89,15 @@ impl ReloadedService {
     ///
     /// # Errors
     /// A secret or the tokens file cannot be read.
-    pub(super) fn read(config: &Config, texts: Option<Texts>) -> Result<Option<Self>, String> {
+    pub(super) fn read(
+        config: &Config,
+        texts: Option<StoredSnapshot>,
+    ) -> Result<Option<Self>, String> {
         let Some(settings) = &config.scraping_service else {
             return Ok(None);
         };
-        let (rules, access) = (rules(config, settings)?, access(settings)?);
+        let rules = rules(config, settings)?;
+        let access = access(settings)?;
         let reader = match texts {
             Some(texts) if *texts.reader.rules() == rules => texts.reader,
             texts => {
@@ -149,26 +153,26 @@ impl Service {
             settings,
             store,
             catalog,
-            since_ms: HashMap::new(),
-            has_answered: false,
+            applied_ms: HashMap::new(),
+            has_responded: false,
         })
     }
 
     /// Applies the store's content. Returns the names of the changed configurations.
-    pub(super) fn take(&mut self, stored: &StoreUpdate) -> Vec<Arc<str>> {
-        self.has_answered |= stored.is_answer;
+    pub(super) fn apply_update(&mut self, stored: &StoreUpdate) -> Vec<Arc<str>> {
+        self.has_responded |= stored.is_from_store;
         let Some(configs) = &stored.configs else {
             return Vec::new();
         };
         let changed = self.catalog.take(configs);
         self.watcher.in_force = configs.clone();
-        self.note(&changed);
+        self.record_changes(&changed);
         changed
     }
 
-    /// Whether the store has answered at least once since startup.
-    pub(super) fn has_answered(&self) -> bool {
-        self.has_answered
+    /// Whether the store has responded at least once since startup.
+    pub(super) fn has_responded(&self) -> bool {
+        self.has_responded
     }
 
     /// The service's state in the form that the API needs.
@@ -189,9 +193,9 @@ impl Service {
 
     /// Records that the changed configurations were applied just now, and logs any that are
     /// refused.
-    fn note(&mut self, changed: &[Arc<str>]) {
+    fn record_changes(&mut self, changed: &[Arc<str>]) {
         for name in changed {
-            self.since_ms.remove(name);
+            self.applied_ms.remove(name);
         }
         self.note_running(changed);
         let known = self.catalog.known();
@@ -223,10 +227,10 @@ impl Service {
             let known = self.catalog.known().get(name);
             match known.and_then(CatalogEntry::running) {
                 Some(_) => {
-                    self.since_ms.entry(name.clone()).or_insert(now_ms);
+                    self.applied_ms.entry(name.clone()).or_insert(now_ms);
                 }
                 None => {
-                    self.since_ms.remove(name);
+                    self.applied_ms.remove(name);
                 }
             }
         }
@@ -235,12 +239,13 @@ impl Service {
     /// This node's status of a configuration, without the counts of targets.
     fn describe(&self, name: &Arc<str>, known: &CatalogEntry) -> NodeConfig {
         let running = known.running();
-        let jobs = running.map(|one| one.job_names().map(str::to_owned).collect());
-        let urls = running.map(|one| one.endpoints.iter().map(|e| e.display_url()).collect());
+        let jobs = running.map(|instance| instance.job_names().map(str::to_owned).collect());
+        let urls =
+            running.map(|instance| instance.endpoints.iter().map(|e| e.display_url()).collect());
         NodeConfig {
             revision: known.stored.revision,
             refusals: known.refusals(),
-            since_ms: self.since_ms.get(name).copied(),
+            since_ms: self.applied_ms.get(name).copied(),
             jobs: jobs.unwrap_or_default(),
             endpoints: urls.unwrap_or_default(),
             ..NodeConfig::default()
@@ -271,13 +276,13 @@ impl Service {
         view
     }
 
-    pub(in crate::control) fn store_figures(&self) -> StoreFigures {
+    pub(in crate::control) fn store_stats(&self) -> StoreFigures {
         self.store.figures()
     }
 
     /// A snapshot of the stored configurations and their parser, for [`ReloadedService::read`].
-    pub(super) fn texts(&self) -> Texts {
-        Texts {
+    pub(super) fn snapshot(&self) -> StoredSnapshot {
+        StoredSnapshot {
             reader: self.catalog.reader().clone(),
             configs: self.watcher.in_force.clone(),
         }

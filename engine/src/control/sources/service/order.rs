@@ -4,49 +4,55 @@
 /// The latest revisions of the configuration store, as seen by its watch and by its periodic
 /// listings of all configurations.
 #[derive(Debug, Default)]
-pub(super) struct Order {
+pub(super) struct RevisionOrder {
     /// The last revision that the store's watch reported. It falls only if the store is reset.
-    watched: Option<u64>,
+    watch_revision: Option<u64>,
     /// The revision of the last periodic listing of all configurations. Listings do not overlap, so
     /// it falls only if the store is reset.
-    listed: Option<u64>,
+    listing_revision: Option<u64>,
 }
 
 /// What to do with the result of listing all stored configurations.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Choice {
+pub(super) enum ListingAction {
     /// Apply the listing, which is newer than the current state.
-    Listing,
+    Apply,
     /// The store was reset: go back to the watch's state.
-    Watched,
+    RevertToWatch,
     /// Ignore the listing, which is no newer than the current state.
-    Nothing,
+    Ignore,
 }
 
-impl Order {
+impl RevisionOrder {
     /// Whether to apply a change that the watch reports: yes, unless a listing has shown a higher
     /// revision. An equal revision is applied, because the store that is replicated by gossip can
     /// change without raising its highest revision.
-    pub(super) fn takes_change(&mut self, revision: u64) -> bool {
-        let is_reset = self.watched.is_some_and(|watched| revision < watched);
-        self.watched = Some(revision);
+    pub(super) fn accepts_change(&mut self, revision: u64) -> bool {
+        let is_reset = self
+            .watch_revision
+            .is_some_and(|watched| revision < watched);
+        self.watch_revision = Some(revision);
         if is_reset {
-            self.listed = None;
+            self.listing_revision = None;
         }
-        self.listed.is_none_or(|listed| listed <= revision)
+        self.listing_revision
+            .is_none_or(|listed| listed <= revision)
     }
 
     /// Decides what to do with a listing of all configurations that was taken at `revision`.
     /// `in_force` is the revision currently applied.
-    pub(super) fn of_listing(&mut self, revision: u64, in_force: u64) -> Choice {
-        if self.listed.is_some_and(|listed| revision < listed) {
-            self.listed = None;
-            return Choice::Watched;
+    pub(super) fn judge_listing(&mut self, revision: u64, in_force: u64) -> ListingAction {
+        if self
+            .listing_revision
+            .is_some_and(|listed| revision < listed)
+        {
+            self.listing_revision = None;
+            return ListingAction::RevertToWatch;
         }
-        self.listed = Some(revision);
+        self.listing_revision = Some(revision);
         match revision > in_force {
-            true => Choice::Listing,
-            false => Choice::Nothing,
+            true => ListingAction::Apply,
+            false => ListingAction::Ignore,
         }
     }
 }
@@ -59,37 +65,41 @@ mod tests {
     #[test]
     fn a_listing_that_a_change_has_overtaken_is_not_taken() {
         // In the gossip store, a change can leave the highest revision as it was.
-        let mut order = Order::default();
-        assert!(order.takes_change(100));
-        assert_eq!(order.of_listing(100, 100), Choice::Nothing);
-        assert!(order.takes_change(100));
+        let mut order = RevisionOrder::default();
+        assert!(order.accepts_change(100));
+        assert_eq!(order.judge_listing(100, 100), ListingAction::Ignore);
+        assert!(order.accepts_change(100));
     }
 
     #[test]
     fn a_change_that_a_listing_is_ahead_of_is_not_taken() {
-        let mut order = Order::default();
-        assert!(order.takes_change(0));
-        assert_eq!(order.of_listing(7, 0), Choice::Listing, "the first of all");
+        let mut order = RevisionOrder::default();
+        assert!(order.accepts_change(0));
         assert_eq!(
-            [5, 6, 7, 8].map(|watched| order.takes_change(watched)),
+            order.judge_listing(7, 0),
+            ListingAction::Apply,
+            "the first of all"
+        );
+        assert_eq!(
+            [5, 6, 7, 8].map(|watched| order.accepts_change(watched)),
             [false, false, true, true]
         );
     }
 
     #[test]
     fn a_store_that_begins_anew_is_followed() {
-        let mut order = Order::default();
-        order.takes_change(50);
-        order.of_listing(100, 50);
+        let mut order = RevisionOrder::default();
+        order.accepts_change(50);
+        order.judge_listing(100, 50);
         // A reset that the watch notices.
-        assert!(order.takes_change(3));
-        assert!(order.takes_change(4));
-        assert_eq!(order.of_listing(5, 4), Choice::Listing);
+        assert!(order.accepts_change(3));
+        assert!(order.accepts_change(4));
+        assert_eq!(order.judge_listing(5, 4), ListingAction::Apply);
         // A reset that only a listing reveals: the watch's revision has not fallen.
-        assert_eq!(order.of_listing(100, 5), Choice::Listing);
-        assert!(!order.takes_change(60));
-        assert_eq!(order.of_listing(60, 100), Choice::Watched);
-        assert!(order.takes_change(61));
+        assert_eq!(order.judge_listing(100, 5), ListingAction::Apply);
+        assert!(!order.accepts_change(60));
+        assert_eq!(order.judge_listing(60, 100), ListingAction::RevertToWatch);
+        assert!(order.accepts_change(61));
     }
 
     /// One event in the property test.
@@ -119,7 +129,7 @@ mod tests {
 
     /// A model of a store's revision history. The `usize` fields are indexes into `revisions`.
     struct Model {
-        order: Order,
+        order: RevisionOrder,
         revisions: Vec<u64>,
         watched: usize,
         /// The index of the oldest revision that the watch can still report.
@@ -131,7 +141,7 @@ mod tests {
     impl Model {
         fn publish(&mut self, state: usize) {
             self.watched = state;
-            if self.order.takes_change(self.revisions[state]) {
+            if self.order.accepts_change(self.revisions[state]) {
                 self.in_force = state;
             }
         }
@@ -141,10 +151,10 @@ mod tests {
                 return;
             };
             let in_force = self.revisions[self.in_force];
-            match self.order.of_listing(self.revisions[state], in_force) {
-                Choice::Listing => self.in_force = state,
-                Choice::Watched => self.in_force = self.watched,
-                Choice::Nothing => {}
+            match self.order.judge_listing(self.revisions[state], in_force) {
+                ListingAction::Apply => self.in_force = state,
+                ListingAction::RevertToWatch => self.in_force = self.watched,
+                ListingAction::Ignore => {}
             }
         }
     }
@@ -155,7 +165,7 @@ mod tests {
     /// behind a listing.
     fn follow(steps: &[Step], has_server: bool, is_reset: bool) -> Result<(), TestCaseError> {
         let mut model = Model {
-            order: Order::default(),
+            order: RevisionOrder::default(),
             revisions: vec![0],
             watched: 0,
             published: 0,

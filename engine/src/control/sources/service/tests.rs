@@ -54,10 +54,8 @@ async fn run(service: &mut Option<Service>, event: StoreEvent) -> String {
     service.as_mut().unwrap().handle(event);
     let stored = Service::next(service).await;
     let service = service.as_mut().unwrap();
-    service.take(&stored);
-    let names: Vec<&str> = (service.catalog.known().keys())
-        .map(|name| &**name)
-        .collect();
+    service.apply_update(&stored);
+    let names: Vec<&str> = service.catalog.known().keys().map(|name| &**name).collect();
     names.join(" ")
 }
 
@@ -87,20 +85,20 @@ async fn a_listing_and_the_watch_do_not_undo_what_the_other_has_told() {
 #[tokio::test]
 async fn a_store_has_answered_when_it_says_what_it_holds_by_now() {
     let (store, mut service) = start();
-    let has_answered = |service: &Option<Service>| service.as_ref().unwrap().has_answered();
+    let has_responded = |service: &Option<Service>| service.as_ref().unwrap().has_responded();
     store.publish(configs(5, &["x"]), false);
     run(&mut service, StoreEvent::Changed).await;
     run(&mut service, StoreEvent::ListingFailed).await;
-    assert!(!has_answered(&service), "known from the disk only");
+    assert!(!has_responded(&service), "known from the disk only");
     store.publish(configs(5, &["x"]), true);
     run(&mut service, StoreEvent::Changed).await;
-    assert!(has_answered(&service));
+    assert!(has_responded(&service));
     store.publish(configs(5, &["x"]), false);
     run(&mut service, StoreEvent::Changed).await;
-    assert!(has_answered(&service), "once for all");
+    assert!(has_responded(&service), "once for all");
     let (_store, mut service) = start();
     run(&mut service, StoreEvent::Listed(configs(0, &[]))).await;
-    assert!(has_answered(&service));
+    assert!(has_responded(&service));
 }
 
 #[tokio::test]
@@ -109,9 +107,9 @@ async fn a_failed_listing_is_an_update_too() {
     service.as_mut().unwrap().watcher.next_listing = Instant::now();
     let refused = async {
         match store.requests.recv().await.unwrap() {
-            Request::Read(answer) => {
+            Request::Read(reply) => {
                 let error = StoreError::NotConnected("away".to_owned());
-                answer.send(Err(error)).unwrap();
+                reply.send(Err(error)).unwrap();
             }
             other => panic!("{other:?}"),
         }
@@ -120,7 +118,7 @@ async fn a_failed_listing_is_an_update_too() {
     let next = tokio::time::timeout(patience, Service::next(&mut service));
     let (next, ()) = tokio::join!(next, refused);
     let next = next.unwrap();
-    assert!(next.is_of_listing && !next.is_answer && next.configs.is_none());
+    assert!(next.is_from_listing && !next.is_from_store && next.configs.is_none());
 }
 
 #[tokio::test]
@@ -129,17 +127,17 @@ async fn texts_are_read_on_another_thread_than_the_control_loops() {
     let names: Vec<&str> = names.iter().map(String::as_str).collect();
     let (store, mut service) = start();
     store.publish(configs(1, &names[..100]), true);
-    let known = Service::first(&mut service).await.unwrap();
-    assert_eq!(service.as_mut().unwrap().take(&known).len(), 100);
+    let known = Service::initial_update(&mut service).await.unwrap();
+    assert_eq!(service.as_mut().unwrap().apply_update(&known).len(), 100);
     store.publish(configs(2, &names[..300]), true);
     let watched = Service::next(&mut service).await;
-    assert_eq!(service.as_mut().unwrap().take(&watched).len(), 200);
+    assert_eq!(service.as_mut().unwrap().apply_update(&watched).len(), 200);
     run(&mut service, StoreEvent::Listed(configs(3, &names))).await;
     // Reload with a file whose job name conflicts with one stored configuration.
     let mut service = service.unwrap();
     let file = format!("{FILE}\nscrape_configs: [{{job_name: c7}}]");
     let config = Config::parse(Path::new("/r.yml"), &file, &|_| None).unwrap();
-    let texts = service.texts();
+    let texts = service.snapshot();
     let reading = tokio::task::spawn_blocking(move || ReloadedService::read(&config, Some(texts)));
     let fresh = reading.await.unwrap().unwrap();
     let runs = |service: &Service| {

@@ -4,7 +4,7 @@
 //! Parsing 10,000 configurations would stall the control loop. They are parsed on a blocking
 //! thread, and the loop finds the results in the parser's cache.
 
-use super::order::{Choice, Order};
+use super::order::{ListingAction, RevisionOrder};
 use super::{Service, interval};
 use crate::task;
 use ringscrape_service::claims::difference;
@@ -23,9 +23,9 @@ pub(super) struct StoreWatcher {
     /// Receives the result of the running request to list all configurations, if there is one.
     listing: Option<oneshot::Receiver<Arc<Configs>>>,
     /// Decides by revision whether a listing or a change reported by the watch is newer.
-    order: Order,
+    order: RevisionOrder,
     /// The update whose configurations are being parsed. Later events wait for it.
-    reading: Option<oneshot::Receiver<StoreUpdate>>,
+    parsing: Option<oneshot::Receiver<StoreUpdate>>,
     /// The configurations that were last applied.
     pub(super) in_force: Arc<Configs>,
     has_store_ended: bool,
@@ -44,10 +44,10 @@ pub(in crate::control) struct StoreUpdate {
     /// The configurations to apply; `None` keeps the present ones.
     pub(super) configs: Option<Arc<Configs>>,
     /// Whether the update comes from the store itself and not from the cache on disk.
-    pub(super) is_answer: bool,
+    pub(super) is_from_store: bool,
     /// Whether the update is the result of a periodic listing of all configurations, even a failed
     /// one.
-    pub(in crate::control) is_of_listing: bool,
+    pub(in crate::control) is_from_listing: bool,
 }
 
 impl StoreWatcher {
@@ -55,8 +55,8 @@ impl StoreWatcher {
         Self {
             next_listing: Instant::now() + interval,
             listing: None,
-            order: Order::default(),
-            reading: None,
+            order: RevisionOrder::default(),
+            parsing: None,
             in_force: Arc::default(),
             has_store_ended: false,
         }
@@ -71,9 +71,9 @@ impl Service {
         };
         loop {
             let watcher = &mut service.watcher;
-            let is_reading = watcher.reading.is_some();
+            let is_reading = watcher.parsing.is_some();
             let read = async {
-                match &mut watcher.reading {
+                match &mut watcher.parsing {
                     Some(reading) => reading.await,
                     None => std::future::pending().await,
                 }
@@ -86,7 +86,7 @@ impl Service {
             };
             let event = tokio::select! {
                 read = read => {
-                    watcher.reading = None;
+                    watcher.parsing = None;
                     match read {
                         Ok(stored) => return stored,
                         Err(reason) => {
@@ -112,7 +112,7 @@ impl Service {
                 }
                 () = tokio::time::sleep_until(watcher.next_listing) => {
                     watcher.next_listing = Instant::now() + interval(&service.settings);
-                    service.list();
+                    service.start_listing();
                     continue;
                 }
             };
@@ -121,18 +121,20 @@ impl Service {
     }
 
     /// The initial update: the store's state at startup, which may come from the cache on disk.
-    pub(in crate::control) async fn first(service: &mut Option<Self>) -> Option<StoreUpdate> {
+    pub(in crate::control) async fn initial_update(
+        service: &mut Option<Self>,
+    ) -> Option<StoreUpdate> {
         let service = service.as_mut()?;
         service.handle(StoreEvent::Changed);
-        service.watcher.reading.take()?.await.ok()
+        service.watcher.parsing.take()?.await.ok()
     }
 
     /// Decides which configurations to apply, and starts parsing them.
     pub(super) fn handle(&mut self, event: StoreEvent) {
-        let stored = self.choose(event);
+        let stored = self.select_update(event);
         let in_force = self.watcher.in_force.clone();
         let reader = self.catalog.reader().clone();
-        self.watcher.reading = Some(crate::task::blocking(move || {
+        self.watcher.parsing = Some(crate::task::blocking(move || {
             if let Some(configs) = &stored.configs {
                 parse_changed(&reader, &in_force, configs);
             }
@@ -140,46 +142,47 @@ impl Service {
         }));
     }
 
-    fn choose(&mut self, event: StoreEvent) -> StoreUpdate {
+    fn select_update(&mut self, event: StoreEvent) -> StoreUpdate {
         let watcher = &mut self.watcher;
         match event {
             StoreEvent::Changed => {
                 let state = self.store.state.borrow_and_update();
-                let is_newer = watcher.order.takes_change(state.configs.revision);
+                let is_newer = watcher.order.accepts_change(state.configs.revision);
                 StoreUpdate {
                     configs: is_newer.then(|| state.configs.clone()),
-                    is_answer: state.is_connected || state.is_waiting_for_members,
-                    is_of_listing: false,
+                    is_from_store: state.is_connected || state.is_waiting_for_members,
+                    is_from_listing: false,
                 }
             }
             StoreEvent::Listed(listed) => {
                 let in_force = self.catalog.revision();
-                let configs = match watcher.order.of_listing(listed.revision, in_force) {
-                    Choice::Listing => Some(listed),
-                    Choice::Watched => Some(self.store.state.borrow().configs.clone()),
-                    Choice::Nothing => None,
+                let configs = match watcher.order.judge_listing(listed.revision, in_force) {
+                    ListingAction::Apply => Some(listed),
+                    ListingAction::RevertToWatch => Some(self.store.state.borrow().configs.clone()),
+                    ListingAction::Ignore => None,
                 };
                 StoreUpdate {
                     configs,
-                    is_answer: true,
-                    is_of_listing: true,
+                    is_from_store: true,
+                    is_from_listing: true,
                 }
             }
             StoreEvent::ListingFailed => StoreUpdate {
                 configs: None,
-                is_answer: false,
-                is_of_listing: true,
+                is_from_store: false,
+                is_from_listing: true,
             },
         }
     }
 
     /// Starts listing all stored configurations, unless a listing is already under way.
-    fn list(&mut self) {
+    fn start_listing(&mut self) {
         if self.watcher.listing.is_some() {
             return;
         }
-        let (store, timeout_ms) = (self.store.clone(), self.settings.reshard_timeout_ms);
-        let (answer, listing) = oneshot::channel();
+        let store = self.store.clone();
+        let timeout_ms = self.settings.reshard_timeout_ms;
+        let (reply, listing) = oneshot::channel();
         self.watcher.listing = Some(listing);
         task::spawn(async move {
             let read = store.read();
@@ -187,12 +190,12 @@ impl Service {
                 0 => read.await.map_err(|error| error.to_string()),
                 limit => match tokio::time::timeout(Duration::from_millis(limit), read).await {
                     Ok(result) => result.map_err(|error| error.to_string()),
-                    Err(_) => Err(format!("no answer within {limit} ms")),
+                    Err(_) => Err(format!("no response within {limit} ms")),
                 },
             };
             match result {
                 // Ignore a send error: the channel is closed only if the process is stopping.
-                Ok(configs) => drop(answer.send(configs)),
+                Ok(configs) => drop(reply.send(configs)),
                 Err(reason) => warn!(
                     reason,
                     "cannot list the stored configurations; keeping the current ones"

@@ -55,8 +55,8 @@ impl Net {
     }
 }
 
-impl Links for TestLinks {
-    fn me(&self) -> &Arc<str> {
+impl PeerTransport for TestLinks {
+    fn node_name(&self) -> &Arc<str> {
         &self.me
     }
 
@@ -65,21 +65,26 @@ impl Links for TestLinks {
         Box::pin(async move { Ok(members) })
     }
 
-    fn ask(&self, to: &Arc<str>, question: Vec<u8>) -> BoxFuture<Result<Vec<u8>, String>> {
+    fn send_request(&self, to: &Arc<str>, request: Vec<u8>) -> BoxFuture<Result<Vec<u8>, String>> {
         let is_cut = self.net.side(&self.me) != self.net.side(to);
         let is_deaf = self.net.deaf.lock().unwrap().contains(to);
         let node = self.net.nodes.lock().unwrap().get(to).cloned();
         Box::pin(async move {
-            let asked = packing::unpack(question.clone()).await.unwrap();
+            let asked = packing::decompress(request.clone()).await.unwrap();
             let asked = Question::read(&asked).unwrap();
             let is_exchange = matches!(asked, Question::Exchange { .. });
             let node = node.filter(|_| !(is_cut || is_deaf && is_exchange));
             let node = node.ok_or_else(|| "not reached".to_owned())?;
-            let (answer, answered) = oneshot::channel();
-            let bytes = question;
-            let sent = node.send(StoreQuestion { bytes, answer }).await;
+            let (reply, response) = oneshot::channel();
+            let bytes = request;
+            let sent = node
+                .send(StoreQuestion {
+                    bytes,
+                    answer: reply,
+                })
+                .await;
             sent.map_err(|_| "gone".to_owned())?;
-            answered.await.unwrap_or_else(|_| Err("gone".to_owned()))
+            response.await.unwrap_or_else(|_| Err("gone".to_owned()))
         })
     }
 }
@@ -87,11 +92,12 @@ impl Links for TestLinks {
 impl Net {
     /// Adds a node that answers requests but runs no anti-entropy rounds.
     fn add_quiet(self: &Arc<Self>, name: &str) -> Arc<Shared> {
-        let (sender, questions) = mpsc::channel(64);
-        let (me, net) = (Arc::from(name), self.clone());
+        let (sender, requests) = mpsc::channel(64);
+        let me = Arc::from(name);
+        let net = self.clone();
         self.nodes.lock().unwrap().insert(Arc::clone(&me), sender);
         let links = TestLinks { me, net };
-        Gossip::start(self.disks.file(name), links, questions, Publisher::new()).0
+        Gossip::start(self.disks.file(name), links, requests, Publisher::new()).0
     }
 
     fn add(self: &Arc<Self>, name: &str) -> StoreHandle {
@@ -115,8 +121,8 @@ impl Disks {
         self.0.path().join(node)
     }
 
-    fn open(&self, node: &str) -> Disk {
-        let mut disk = Disk::new(self.file(node), node.into());
+    fn open(&self, node: &str) -> DiskReplica {
+        let mut disk = DiskReplica::new(self.file(node), node.into());
         disk.open().unwrap();
         disk
     }
@@ -254,7 +260,7 @@ async fn a_write_that_no_majority_stored_is_not_confirmed_and_may_appear() {
     a.put("x", "2").await.unwrap();
 }
 
-fn take(disk: &mut Disk, entries: &[Arc<Entry>]) {
+fn take(disk: &mut DiskReplica, entries: &[Arc<Entry>]) {
     let held = entries.iter().cloned().map(Held::from).collect();
     let verdict = disk.replica.judge(held);
     disk.store(&verdict).unwrap();
@@ -267,9 +273,9 @@ async fn a_node_that_was_away_for_too_long_forgets_what_it_had() {
     let (made, entries) = write(&mut disks[0], &[put("removed", "1")]).unwrap();
     take(&mut disks[1], &entries);
     take(&mut disks[2], &entries);
-    let all_touch = |disks: &mut [Disk], revision, elapsed_ms| {
+    let all_touch = |disks: &mut [DiskReplica], revision, elapsed_ms| {
         let each = disks.iter_mut();
-        each.for_each(|disk| disk.in_touch(revision, elapsed_ms));
+        each.for_each(|disk| disk.record_majority_contact(revision, elapsed_ms));
     };
     all_touch(&mut disks, made.revision, 0);
     // The third node misses the deletion.
@@ -307,14 +313,14 @@ fn ages_and_members_outlive_a_start() {
     write(&mut disk, &[put("x", "1")]).unwrap();
     let (made, _) = write(&mut disk, &[delete("x")]).unwrap();
     let half_ms = REMOVAL_LIFETIME_MS / 2;
-    disk.in_touch(made.revision, half_ms);
+    disk.record_majority_contact(made.revision, half_ms);
     let name = |name: &str| Arc::from(name);
     let both = || Members {
         counted: [name("a"), name("b")].into(),
         living: [name("a"), name("b")].into(),
         ..Members::default()
     };
-    disk.complete(&mut both(), 1_000);
+    disk.add_recent_members(&mut both(), 1_000);
     // These large writes make the store compact its file.
     for text in ["2", "3"] {
         let large = text.repeat(2 << 20);
@@ -327,9 +333,9 @@ fn ages_and_members_outlive_a_start() {
     let past = disk.replica.past();
     assert_eq!((past.mark, past.forgotten), (Some(made.revision), 0));
     let mut alone = Members::default();
-    disk.complete(&mut alone, 2_000);
+    disk.add_recent_members(&mut alone, 2_000);
     assert_eq!((alone.counted.len(), alone.present), (2, 1));
-    disk.in_touch(made.revision, half_ms);
+    disk.record_majority_contact(made.revision, half_ms);
     assert!(disk.replica.get("x").is_none());
     let revision = disk.replica.revision();
     drop(disk);
@@ -366,7 +372,8 @@ async fn ten_thousand_at_once() {
 #[test]
 fn a_damaged_file_is_moved_aside_and_what_can_be_read_stays() {
     let disks = Disks::default();
-    let (file, open) = (disks.file("a"), || disks.open("a"));
+    let file = disks.file("a");
+    let open = || disks.open("a");
     let mut disk = open();
     let mut lens = Vec::new();
     for name in ["x", "y", "z"] {

@@ -3,7 +3,7 @@
 
 use super::*;
 
-fn entries_of(disk: &mut Disk, name: &str) -> Vec<Arc<Entry>> {
+fn entries_of(disk: &mut DiskReplica, name: &str) -> Vec<Arc<Entry>> {
     write(disk, &[put(name, "1")]).unwrap().1
 }
 
@@ -19,10 +19,10 @@ async fn what_was_found_stale_is_forgotten_once() {
     let node = net.add_quiet("a");
     entries_of(&mut node.disk.lock().unwrap(), "old");
     // Two peers report the replica as stale at the same time.
-    node.forget(0).await.unwrap();
+    node.reset_replica(0).await.unwrap();
     assert_eq!(node.names(), [""; 0]);
     entries_of(&mut node.disk.lock().unwrap(), "new");
-    node.forget(0).await.unwrap();
+    node.reset_replica(0).await.unwrap();
     assert_eq!(node.names(), ["new"]);
     let stale = net.disks.open("a.stale");
     assert!(stale.configs.by_name.contains_key("old"));
@@ -37,19 +37,19 @@ async fn a_replica_votes_only_after_a_sync() {
     let net = Arc::new(Net::default());
     let [a, b] = ["a", "b"].map(|name| net.add_quiet(name));
     let written = entries_of(&mut a.disk.lock().unwrap(), "x");
-    let is_stored = |answer| matches!(answer, Answer::Stored { .. });
+    let is_stored = |response| matches!(response, Answer::Stored { .. });
     let push = || Question::push(written.clone());
-    assert!(!is_stored(b.answer(push()).await));
+    assert!(!is_stored(b.respond(push()).await));
     assert_eq!(b.names(), [""; 0]);
     // A writer syncs with its peers first, even if it is new and they are empty.
     let members = a.members().await.unwrap();
     a.catch_up(&members).await.unwrap();
     assert_eq!(b.names(), ["x"]);
-    assert!(is_stored(b.answer(push()).await));
-    b.forget(0).await.unwrap();
-    assert!(!is_stored(b.answer(push()).await));
+    assert!(is_stored(b.respond(push()).await));
+    b.reset_replica(0).await.unwrap();
+    assert!(!is_stored(b.respond(push()).await));
     b.sync(&"a".into()).await.unwrap();
-    assert!(is_stored(b.answer(push()).await));
+    assert!(is_stored(b.respond(push()).await));
 }
 
 #[tokio::test]
@@ -65,7 +65,7 @@ async fn a_reset_replica_needs_a_majority_to_be_complete() {
         .await
         .unwrap();
     let published = a.publisher.state();
-    a.forget(0).await.unwrap();
+    a.reset_replica(0).await.unwrap();
     net.split(&[("a", 1), ("b", 1)]);
     net.counted
         .lock()
@@ -104,7 +104,7 @@ fn a_file_with_entries_and_without_a_past_may_be_of_any_age() {
     let mut disk = open();
     assert_eq!(disk.replica.past().mark, Some(0));
     assert!(!disk.is_complete);
-    disk.in_touch(5, 0);
+    disk.record_majority_contact(5, 0);
     let disk = open();
     assert_eq!(disk.replica.past().mark, Some(5), "it was saved");
     assert!(disk.is_complete);

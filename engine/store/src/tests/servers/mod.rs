@@ -168,9 +168,11 @@ async fn writers_of_one_name_do_not_lose_each_others_changes(server: Server) {
             loop {
                 let read = node.read().await.unwrap();
                 let before = read.by_name.get("n");
-                let number: u64 = before.map_or(0, |one| one.text.parse().unwrap());
-                let condition =
-                    before.map_or(Condition::Absent, |one| Condition::Revision(one.revision));
+                let number: u64 =
+                    before.map_or(0, |stored_config| stored_config.text.parse().unwrap());
+                let condition = before.map_or(Condition::Absent, |stored_config| {
+                    Condition::Revision(stored_config.revision)
+                });
                 let change = put_if("n", &(number + 1).to_string(), condition);
                 match node.apply(vec![change]).await {
                     Ok(_) => break,
@@ -211,7 +213,11 @@ async fn a_large_batch_is_all_or_nothing(server: Server) {
         .map(|name| put_if(name, &text, Condition::Absent))
         .collect();
     let made = a.apply(batch.clone()).await.unwrap();
-    assert!(made.outcomes.iter().all(|one| *one == Outcome::Created));
+    assert!(
+        made.outcomes
+            .iter()
+            .all(|outcome| *outcome == Outcome::Created)
+    );
     assert_eq!(a.names().len(), 400, "a writer reads its own write");
     let again = a.apply(batch).await;
     assert!(
@@ -233,7 +239,11 @@ async fn a_large_batch_is_all_or_nothing(server: Server) {
         "{counts:?}"
     );
     let all = a.read().await.unwrap();
-    assert!(all.by_name.values().all(|one| &*one.text == "2"));
+    assert!(
+        all.by_name
+            .values()
+            .all(|stored_config| &*stored_config.text == "2")
+    );
     assert!(client(&server).list().await.unwrap().batches.is_empty());
 }
 

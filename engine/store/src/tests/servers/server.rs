@@ -121,8 +121,8 @@ impl Server {
             .unwrap();
         self.process = Some(process);
         let until = Instant::now() + Duration::from_secs(30);
-        while !self.answers() {
-            assert!(Instant::now() < until, "the server does not answer");
+        while !self.responses() {
+            assert!(Instant::now() < until, "the server does not respond");
             std::thread::sleep(Duration::from_millis(20));
         }
     }
@@ -151,18 +151,18 @@ impl Server {
         assert!(made.status.success(), "{made:?}");
     }
 
-    fn answers(&self) -> bool {
+    fn responses(&self) -> bool {
         if self.kind == Kind::EtcdTls {
             return TcpStream::connect(("127.0.0.1", self.port)).is_ok();
         }
         if self.kind == Kind::Consul {
             let request = format!("PUT /v1/kv/ready?token={CONSUL_TOKEN}");
             return try_call(self.port, &request, "")
-                .is_ok_and(|answer| answer.starts_with("HTTP/1.1 200"));
+                .is_ok_and(|response| response.starts_with("HTTP/1.1 200"));
         }
         let body = r#"{"key":"YQ=="}"#;
         try_call(self.port, "POST /v3/kv/range", body)
-            .is_ok_and(|answer| answer.contains("revision"))
+            .is_ok_and(|response| response.contains("revision"))
     }
 
     fn data(&self) -> PathBuf {
@@ -206,9 +206,9 @@ fn try_call(port: u16, request: &str, body: &str) -> std::io::Result<String> {
         "{request} HTTP/1.1\r\nHost: etcd\r\nContent-Length: {len}\r\n\
          Connection: close\r\n\r\n{body}"
     )?;
-    let mut answer = String::new();
-    stream.read_to_string(&mut answer)?;
-    Ok(answer)
+    let mut response = String::new();
+    stream.read_to_string(&mut response)?;
+    Ok(response)
 }
 
 fn free_port() -> u16 {
@@ -231,7 +231,8 @@ impl Proxy {
             is_cut: Arc::default(),
             open: Arc::default(),
         };
-        let (is_cut, open) = (proxy.is_cut.clone(), proxy.open.clone());
+        let is_cut = proxy.is_cut.clone();
+        let open = proxy.open.clone();
         std::thread::spawn(move || {
             for stream in listener.incoming().map_while(Result::ok) {
                 let to = TcpStream::connect(("127.0.0.1", target));

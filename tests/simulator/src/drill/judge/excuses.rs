@@ -65,9 +65,12 @@ impl Drill {
             }
             // New labels make a new target. The old one ends, even if the change is then undone.
             FalseMarker
-                if (self.blind(instance)).any(|it| (it.from_ms..it.to_ms).contains(&from_ms))
-                    && (self.faults.iter())
-                        .any(|it| it.relabels() && (it.from_ms..it.to_ms).contains(&from_ms)) =>
+                if self
+                    .blind(instance)
+                    .any(|fault| (fault.from_ms..fault.to_ms).contains(&from_ms))
+                    && self.faults.iter().any(|fault| {
+                        fault.relabels() && (fault.from_ms..fault.to_ms).contains(&from_ms)
+                    }) =>
             {
                 Some(Limit::NewTargetUnseen)
             }
@@ -123,36 +126,43 @@ impl Drill {
     ) {
         let is_blind = |id: &usize| {
             let mut faults = self.blind(target.instance);
-            faults.any(|one| one.node == Some(*id) && one.from_ms <= self.now_ms)
+            faults.any(|fault| fault.node == Some(*id) && fault.from_ms <= self.now_ms)
         };
         let stopped = self.all_stopped();
         let is_restarting = (stopped.start..stopped.end + AROUND_MS).contains(&self.now_ms);
         let is_in_rollout =
             (is_found || is_blind(&id)) && (is_restarting || self.is_rolling(AROUND_MS));
         if !deniers.is_empty() && deniers.iter().all(is_blind) {
-            (self.books).note_limit(target, Limit::BlindWitness, self.now_ms);
+            self.books
+                .note_limit(target, Limit::BlindWitness, self.now_ms);
         }
         if is_in_rollout {
-            (self.books).note_limit(target, Limit::UnclaimedInRollout, self.now_ms);
+            self.books
+                .note_limit(target, Limit::UnclaimedInRollout, self.now_ms);
         }
     }
 
     /// From a restart of all nodes until the first scrapes after it.
     pub(in crate::drill) fn all_stopped(&self) -> Range<Ms> {
-        let restart = self.restart().filter(|one| one.kind == Kind::RestartAll);
-        restart.map_or(0..0, |one| one.from_ms..one.to_ms + self.world.interval_ms)
+        let restart = self
+            .restart()
+            .filter(|fault| fault.kind == Kind::RestartAll);
+        restart.map_or(0..0, |fault| {
+            fault.from_ms..fault.to_ms + self.world.interval_ms
+        })
     }
 
     pub(super) fn scrapes_of(&self, instance: usize) -> impl DoubleEndedIterator<Item = &Record> {
         let records = self.books.records.iter();
-        records.filter(move |one| one.target.instance == instance && one.samples != 0)
+        records.filter(move |record| record.target.instance == instance && record.samples != 0)
     }
 
     /// Whether the record that follows this time has not reached the receiver.
     fn has_lost_after(&self, instance: usize, at_ms: Ms) -> bool {
         let mut records = self.books.records.iter();
-        let next = records.find(|one| one.target.instance == instance && one.timestamp_ms > at_ms);
-        next.is_some_and(|one| !self.is_delivered(one))
+        let next = records
+            .find(|record| record.target.instance == instance && record.timestamp_ms > at_ms);
+        next.is_some_and(|record| !self.is_delivered(record))
     }
 
     fn was_revived(&self, instance: usize) -> bool {
@@ -174,20 +184,20 @@ impl Drill {
         let of_job = self
             .faults
             .iter()
-            .filter(move |one| one.affects_job(job_of(instance)));
-        of_job.filter(|one| matches!(one.kind, Kind::DiscoveryEmpty | Kind::DiscoveryLate))
+            .filter(move |fault| fault.affects_job(job_of(instance)));
+        of_job.filter(|fault| matches!(fault.kind, Kind::DiscoveryEmpty | Kind::DiscoveryLate))
     }
 
     fn has_crash_without_discovery(&self, instance: usize) -> bool {
         let crashes = || {
-            self.faults.iter().filter(|one| {
-                KILLS.contains(&one.kind) || matches!(one.kind, Kind::Pause | Kind::RestartAll)
+            self.faults.iter().filter(|fault| {
+                KILLS.contains(&fault.kind) || matches!(fault.kind, Kind::Pause | Kind::RestartAll)
             })
         };
         let mut blind = self.blind(instance);
-        blind.any(|one| {
+        blind.any(|fault| {
             crashes()
-                .any(|crash| crash.from_ms < one.to_ms && one.from_ms < crash.to_ms + AROUND_MS)
+                .any(|crash| crash.from_ms < fault.to_ms && fault.from_ms < crash.to_ms + AROUND_MS)
         })
     }
 
@@ -195,8 +205,8 @@ impl Drill {
         let mut since = self
             .scrapes_of(instance)
             .rev()
-            .take_while(|one| one.logged_ms > newest_ms);
-        if let Some(failed) = since.find(|one| one.samples == AUTOMATIC) {
+            .take_while(|record| record.logged_ms > newest_ms);
+        if let Some(failed) = since.find(|record| record.samples == AUTOMATIC) {
             let node = &self.nodes[failed.node];
             if watch
                 .has_given_up_targets((failed.node, node.started_ms), failed.logged_ms - RETRY_MS)
@@ -209,7 +219,7 @@ impl Drill {
         let is_unsent = self
             .scrapes_of(instance)
             .next_back()
-            .is_some_and(|one| !self.is_delivered(one));
+            .is_some_and(|record| !self.is_delivered(record));
         if let Some(limit) = self.blocked_by(watch).filter(|_| is_unsent) {
             return Some(limit);
         }
@@ -218,28 +228,36 @@ impl Drill {
             return Some(Limit::KillOnFullDisk);
         }
         // The faults that may have kept the instance from being scraped or sent since `newest_ms`.
-        let lasting = || self.faults.iter().filter(|one| one.from_ms <= self.now_ms);
-        let sicknesses =
-            || lasting().filter(|one| SICKNESSES.contains(&one.kind) && newest_ms < one.to_ms);
-        let is_forgotten = |one: &Fault| {
-            let started_ms = one.node.map_or(Ms::MIN, |id| self.nodes[id].started_ms);
+        let lasting = || {
+            self.faults
+                .iter()
+                .filter(|fault| fault.from_ms <= self.now_ms)
+        };
+        let sicknesses = || {
+            lasting().filter(|fault| SICKNESSES.contains(&fault.kind) && newest_ms < fault.to_ms)
+        };
+        let is_forgotten = |fault: &Fault| {
+            let started_ms = fault.node.map_or(Ms::MIN, |id| self.nodes[id].started_ms);
             // It cannot notice that its targets are unreachable before it has found them.
-            let blind = self.blind(instance).filter(|it| {
-                one.kind == Kind::Unreachable && it.node == one.node && it.to_ms <= self.now_ms
+            let blind = self.blind(instance).filter(|other_fault| {
+                fault.kind == Kind::Unreachable
+                    && other_fault.node == fault.node
+                    && other_fault.to_ms <= self.now_ms
             });
-            one.kind != Kind::CrashLoop
-                && started_ms > one.from_ms
-                && self.now_ms < blind.map(|it| it.to_ms).fold(started_ms, Ms::max) + SICK_MS
+            fault.kind != Kind::CrashLoop
+                && started_ms > fault.from_ms
+                && self.now_ms < blind.map(|fault| fault.to_ms).fold(started_ms, Ms::max) + SICK_MS
         };
         if sicknesses().any(is_forgotten) {
             return Some(Limit::SicknessForgotten);
         } else if sicknesses().next().is_some() && self.is_rolling(SICK_MS) {
             return Some(Limit::SickInRollout);
         }
-        let gone = lasting().filter(|one| {
-            matches!(one.kind, Kind::Leave | Kind::KillForGood) || SICKNESSES.contains(&one.kind)
+        let gone = lasting().filter(|fault| {
+            matches!(fault.kind, Kind::Leave | Kind::KillForGood)
+                || SICKNESSES.contains(&fault.kind)
         });
-        let unwell = BTreeSet::from_iter(gone.filter_map(|one| one.node));
+        let unwell = BTreeSet::from_iter(gone.filter_map(|fault| fault.node));
         (sicknesses().next().is_some() && unwell.len() >= 3).then_some(Limit::TooFewWell)
     }
 
@@ -251,12 +269,18 @@ impl Drill {
 
     /// Notes the causes of limits that can be seen only while they last.
     pub(super) fn note_causes(&mut self) {
-        if (self.stores.iter()).any(|one| self.now_ms - one.refused_ms <= SECOND) {
-            (self.watch.held_for).insert(Limit::SlowDuplicates, self.now_ms);
+        if self
+            .stores
+            .iter()
+            .any(|store| self.now_ms - store.refused_ms <= SECOND)
+        {
+            self.watch
+                .held_for
+                .insert(Limit::SlowDuplicates, self.now_ms);
         }
-        for node in self.nodes.iter().filter(|one| one.is_up()) {
-            let is_looping = |one: &Node| one.is_crash_looping(self.now_ms);
-            let awaited = node.custody.waited_for(0, now(self.now_ms));
+        for node in self.nodes.iter().filter(|node| node.is_up()) {
+            let is_looping = |node: &Node| node.is_crash_looping(self.now_ms);
+            let awaited = node.custody.awaited_nodes(0, now(self.now_ms));
             let mut awaited = awaited.iter().map(|name| &self.nodes[id_of(name)]);
             if awaited.any(|other| is_looping(other) || is_looping(node) && !other.is_up()) {
                 self.watch
@@ -275,7 +299,7 @@ impl Drill {
         let pauses = self
             .faults
             .iter()
-            .filter(|one| SILENCES.contains(&one.kind));
+            .filter(|fault| SILENCES.contains(&fault.kind));
         self.kills.len() + pauses.count()
     }
 }

@@ -19,7 +19,7 @@ fn allows(fault: &Fault, at_ms: Ms) -> bool {
         Kind::RestartAll if !fault.kills_all() => fault.to_ms + CATCH_UP_MS,
         Kind::Join | Kind::Leave | Kind::Rollout | Kind::Reload | Kind::Targets => return false,
         Kind::Starved | Kind::Throttled | Kind::Partition => fault.to_ms + SICK_MS,
-        // No node can send a log while it is copied, and one may leave with several.
+        // No node can send a WAL while it is copied, and one may leave with several.
         Kind::Replace => (fault.to_ms + CATCH_UP_MS).max(fault.from_ms + SICK_MS),
         _ => fault.from_ms + SICK_MS,
     };
@@ -31,7 +31,8 @@ impl Drill {
     /// WALs by 15 s.
     fn catch_up_from(&self, outage: &Fault) -> Ms {
         let delays = |fault: &&Fault| {
-            fault.kind == Kind::LostAnswers && (fault.from_ms..fault.to_ms).contains(&outage.to_ms)
+            fault.kind == Kind::LostResponses
+                && (fault.from_ms..fault.to_ms).contains(&outage.to_ms)
         };
         let ends = self.faults.iter().filter(delays).map(|fault| fault.to_ms);
         ends.fold(outage.to_ms, Ms::max)
@@ -39,7 +40,8 @@ impl Drill {
 
     pub(super) fn check_freshness(&mut self) {
         let now_ms = self.now_ms;
-        if now_ms < START_MS + self.warm_ms || self.faults.iter().any(|one| allows(one, now_ms)) {
+        if now_ms < START_MS + self.warm_ms || self.faults.iter().any(|fault| allows(fault, now_ms))
+        {
             return;
         }
         let lives = self.world.lives.iter().enumerate();
@@ -52,13 +54,13 @@ impl Drill {
                         is_relabelled,
                         name,
                     });
-                    let newest = all.iter().rfind(|one| one.bits != STALE_NAN_BITS);
-                    newest.map_or(life.added_ms, |one| one.timestamp_ms)
+                    let newest = all.iter().rfind(|stored| stored.bits != STALE_NAN_BITS);
+                    newest.map_or(life.added_ms, |stored| stored.timestamp_ms)
                 });
                 let newest_ms = newest[0].max(newest[1]);
                 let catch_up_ms = CATCH_UP_MS + self.long.catch_up_ms;
-                let is_down = |one: &Fault| {
-                    (one.from_ms..self.catch_up_from(one) + catch_up_ms).contains(&now_ms)
+                let is_down = |fault: &Fault| {
+                    (fault.from_ms..self.catch_up_from(fault) + catch_up_ms).contains(&now_ms)
                 };
                 if now_ms - newest_ms > 2 * self.world.interval_ms + SEND_MS
                     && !self.outage_of(index, instance).is_some_and(is_down)

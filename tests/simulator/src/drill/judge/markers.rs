@@ -24,7 +24,8 @@ fn seen(store: &Store, instance: usize, is_relabelled: bool) -> Vec<Seen> {
         name,
     };
     let at = |&Stored { timestamp_ms, .. }| {
-        let (mut samples, mut markers) = (0, 0);
+        let mut samples = 0;
+        let mut markers = 0;
         for name in 0..SERIES_NAMES.len() {
             match store.value(series(name), timestamp_ms) {
                 Some(STALE_NAN_BITS) => markers |= 1 << name,
@@ -46,9 +47,10 @@ impl Drill {
     pub(super) fn check_markers(&self, watch: &mut Watch) {
         for (index, store) in self.stores.iter().enumerate() {
             for instance in 0..self.world.lives.len() {
-                let [first, relabelled] = [false, true].map(|it| seen(store, instance, it));
-                self.check_series((index, instance), false, (&first, &relabelled), watch);
-                self.check_series((index, instance), true, (&relabelled, &first), watch);
+                let [first, relabelled] =
+                    [false, true].map(|is_relabelled| seen(store, instance, is_relabelled));
+                self.check_series(index, instance, false, &first, &relabelled, watch);
+                self.check_series(index, instance, true, &relabelled, &first, watch);
             }
         }
     }
@@ -57,37 +59,39 @@ impl Drill {
     /// it has with the other set.
     fn check_series(
         &self,
-        (store, instance): (usize, usize),
+        store: usize,
+        instance: usize,
         is_relabelled: bool,
-        (stored, others): (&[Seen], &[Seen]),
+        stored: &[Seen],
+        others: &[Seen],
         watch: &mut Watch,
     ) {
         let removed_ms = self.world.lives[instance].removed_ms;
         let relabelled_ms = |from_ms: Ms| {
-            let scrapes = others.iter().filter(|one| one.samples != 0);
+            let scrapes = others.iter().filter(|seen| seen.samples != 0);
             scrapes
-                .map(|one| one.timestamp_ms)
+                .map(|seen| seen.timestamp_ms)
                 .find(|at_ms| *at_ms >= from_ms)
         };
         for (index, last) in stored
             .iter()
             .enumerate()
-            .filter(|(_, one)| one.samples != 0)
+            .filter(|(_, seen)| seen.samples != 0)
         {
             let last_ms = last.timestamp_ms;
             let Some(next) = stored.get(index + 1) else {
                 let end_ms = relabelled_ms(last_ms).or(removed_ms);
                 if let Some(end_ms) = end_ms.filter(|end_ms| *end_ms < self.now_ms - 2 * DRAIN_MS) {
-                    self.miss_marker((store, instance), [last_ms, end_ms], watch);
+                    self.miss_marker(store, instance, [last_ms, end_ms], watch);
                 }
                 break;
             };
             if last.samples & !next.samples & !next.markers != 0 {
-                self.miss_marker((store, instance), [last_ms, next.timestamp_ms], watch);
+                self.miss_marker(store, instance, [last_ms, next.timestamp_ms], watch);
             }
             if next.samples == 0 {
-                let again = stored[index + 2..].iter().find(|one| one.samples != 0);
-                let again_ms = again.map_or(Ms::MAX, |one| one.timestamp_ms);
+                let again = stored[index + 2..].iter().find(|seen| seen.samples != 0);
+                let again_ms = again.map_or(Ms::MAX, |seen| seen.timestamp_ms);
                 // After a pause, markers get the time of the slot in which the target was removed.
                 let was_paused = self.is_around(&SILENCES, next.timestamp_ms);
                 let end_ms = next.timestamp_ms + i64::from(was_paused) * self.world.interval_ms;
@@ -110,30 +114,34 @@ impl Drill {
     }
 
     /// Records that a series ended without a marker between these two times.
-    fn miss_marker(&self, (store, instance): (usize, usize), times: [Ms; 2], watch: &mut Watch) {
+    fn miss_marker(&self, store: usize, instance: usize, times: [Ms; 2], watch: &mut Watch) {
         let records = self.books.records.iter().enumerate();
-        let mut later =
-            records.filter(|(_, it)| it.target.instance == instance && it.timestamp_ms > times[0]);
+        let mut later = records.filter(|(_, record)| {
+            record.target.instance == instance && record.timestamp_ms > times[0]
+        });
         // A marker that was logged is a sample, and `check_samples` has judged its loss.
         let mut between = later
             .clone()
-            .take_while(|(_, it)| it.timestamp_ms <= times[1] + self.world.interval_ms);
-        let is_discarded = |it: &Record| it.markers != 0 && it.end == Some(End::NotAdopted);
-        if between.clone().any(|(_, it)| is_discarded(it)) {
+            .take_while(|(_, record)| record.timestamp_ms <= times[1] + self.world.interval_ms);
+        let is_discarded =
+            |record: &Record| record.markers != 0 && record.end == Some(End::NotAdopted);
+        if between.clone().any(|(_, record)| is_discarded(record)) {
             return watch.add(Rule::NoMarker, (instance, times[1]), Some(Limit::NoAdopter));
         }
-        if between.any(|(id, it)| it.markers != 0 && self.is_counted_as_lost(store, (id, it))) {
+        if between
+            .any(|(id, record)| record.markers != 0 && self.is_counted_as_lost(store, id, record))
+        {
             return;
         }
         // Only the process that made a scrape knows its series, until it hands them over.
         let crashes = [&KILLS[..], &SILENCES].concat();
-        let is_cut = later.any(|(_, it)| {
-            !it.continues
-                && it.timestamp_ms <= times[1]
-                && self.faults.iter().any(|one| {
-                    crashes.contains(&one.kind)
-                        && (it.timestamp_ms - self.world.interval_ms..it.timestamp_ms)
-                            .contains(&one.from_ms)
+        let is_cut = later.any(|(_, record)| {
+            !record.continues
+                && record.timestamp_ms <= times[1]
+                && self.faults.iter().any(|fault| {
+                    crashes.contains(&fault.kind)
+                        && (record.timestamp_ms - self.world.interval_ms..record.timestamp_ms)
+                            .contains(&fault.from_ms)
                 })
         });
         let is_near = is_cut || times.iter().any(|at_ms| self.is_around(&crashes, *at_ms));

@@ -44,7 +44,7 @@ const MISCOUNTED_SLOTS_MAX: usize = 5;
 enum Rule {
     /// A record is neither at the receiver, nor refused, nor on a lost disk.
     Unsent,
-    /// A log stays behind, although a peer could have taken it.
+    /// A WAL stays behind, although a peer could have taken it.
     NotAdopted,
     /// A record ended with its process, and is older than the moment before a kill.
     Unwritten,
@@ -166,10 +166,10 @@ impl Drill {
         self.check_requests();
     }
 
-    /// The processes that could adopt a log now.
+    /// The processes that could adopt a WAL now.
     pub(super) fn adopters(&self) -> Vec<Process> {
         let is_able = |(id, node): &(usize, &Node)| {
-            let is_staying = node.proposed.as_ref().is_some_and(|it| it.is_active);
+            let is_staying = node.proposed.as_ref().is_some_and(|state| state.is_active);
             is_staying
                 && node.is_serving()
                 && node.is_ready(self.now_ms)
@@ -180,9 +180,13 @@ impl Drill {
         able.map(|(_, node)| node.process()).collect()
     }
 
-    /// Checks a node's word that no peer has taken a log.
+    /// Checks a node's word that no peer has taken a WAL.
     pub(super) fn check_not_adopted(&mut self, id: usize) {
-        if (self.adopters().iter()).any(|one| self.nodes[id].adopters.contains(one)) {
+        if self
+            .adopters()
+            .iter()
+            .any(|adopter| self.nodes[id].adopters.contains(adopter))
+        {
             self.watch.add(Rule::NotAdopted, (id, self.now_ms), None);
         }
     }
@@ -191,8 +195,8 @@ impl Drill {
         for id in 0..self.nodes.len() {
             let fences = format!("{:?}", self.nodes[id].custody);
             self.note(id, format_args!("ends with the fences {fences}"));
-            for log in self.nodes[id].logs.values() {
-                log.add_to(&mut self.books, self.now_ms);
+            for wal in self.nodes[id].wals.values() {
+                wal.add_to(&mut self.books, self.now_ms);
             }
         }
         let mut watch = std::mem::take(&mut self.watch);
@@ -208,9 +212,9 @@ impl Drill {
         if let Some(story) = &mut story {
             let spots = watch.breaches.values().flatten();
             let shown = BTreeSet::from_iter(spots.map(|spot| spot.0));
-            for (id, one) in self.books.records.iter().enumerate() {
-                if self.database.is_some() || shown.contains(&one.target.instance) {
-                    *story += &self.tell_of(id, one);
+            for (id, record) in self.books.records.iter().enumerate() {
+                if self.database.is_some() || shown.contains(&record.target.instance) {
+                    *story += &self.tell_of(id, record);
                 }
             }
             story.extend(self.database.as_ref().map(ToString::to_string));
@@ -259,7 +263,8 @@ impl Drill {
             })
         });
         let fates = fates.chain((!record.continues).then(|| "without a handover".to_owned()));
-        let (at, target) = (seconds(record.timestamp_ms), record.target);
+        let at = seconds(record.timestamp_ms);
+        let target = record.target;
         format!(
             "{at:7.2} node-{} t{} {:x}: samples {:03b} markers {:03b} {}\n",
             record.node,
@@ -278,15 +283,21 @@ impl Drill {
             is_relabelled: record.target.is_relabelled,
             name: 0,
         };
-        (self.stores.iter()).all(|store| store.value(up, record.timestamp_ms).is_some())
+        self.stores
+            .iter()
+            .all(|store| store.value(up, record.timestamp_ms).is_some())
     }
 
     /// The outage in which no node can send an instance's samples to a store.
     fn outage_of(&self, store: usize, instance: usize) -> Option<&Fault> {
         let url = self.stores[store].urls.get(&instance).copied();
-        let (to, tenant) = ((store, url.unwrap_or(0)), Some(tenant_of(instance)));
-        let mut outages = self.faults.iter().filter(|it| it.kind == Kind::ReceiverAll);
-        outages.find(|one| one.affects(&self.setup, to, tenant))
+        let to = (store, url.unwrap_or(0));
+        let tenant = Some(tenant_of(instance));
+        let mut outages = self
+            .faults
+            .iter()
+            .filter(|fault| fault.kind == Kind::ReceiverAll);
+        outages.find(|fault| fault.affects(&self.setup, to, tenant))
     }
 
     /// Whether a fault of one of these kinds may have harmed what was scraped at `at_ms`. A later
@@ -299,15 +310,18 @@ impl Drill {
                 unsent_until_ms = unsent_until_ms.max(fault.to_ms + CATCH_UP_MS);
             }
         }
-        let kind = |one: &Fault| {
-            if one.kills_all() {
+        let kind = |fault: &Fault| {
+            if fault.kills_all() {
                 Kind::Kill
             } else {
-                one.kind
+                fault.kind
             }
         };
-        let mut faults = self.faults.iter().filter(|one| kinds.contains(&kind(one)));
-        faults.any(|one| one.from_ms <= unsent_until_ms && at_ms <= one.to_ms + AROUND_MS)
+        let mut faults = self
+            .faults
+            .iter()
+            .filter(|fault| kinds.contains(&kind(fault)));
+        faults.any(|fault| fault.from_ms <= unsent_until_ms && at_ms <= fault.to_ms + AROUND_MS)
     }
 }
 

@@ -34,7 +34,8 @@ pub(super) struct Input {
 
 impl Input {
     fn latest(&self, end_ms: Ms) -> Option<f64> {
-        let last = self.points[..self.points.partition_point(|one| one.at_ms <= end_ms)].last()?;
+        let last =
+            self.points[..self.points.partition_point(|point| point.at_ms <= end_ms)].last()?;
         let has_ended = self
             .markers
             .iter()
@@ -47,7 +48,7 @@ impl Input {
         let pairs = self
             .points
             .windows(2)
-            .filter(|it| wanted(it[0].at_ms, it[1].at_ms));
+            .filter(|window| wanted(window[0].at_ms, window[1].at_ms));
         let rise = |before, value| {
             if value >= before {
                 value - before
@@ -55,12 +56,12 @@ impl Input {
                 value
             }
         };
-        pairs.map(|it| rise(it[0].value, it[1].value)).sum()
+        pairs.map(|pair| rise(pair[0].value, pair[1].value)).sum()
     }
 
     /// The samples that `dedup_interval` leaves, each with its increase. That of the first is 0.
     fn counted(&self, rule: &AggregationRule) -> Vec<(Point, f64)> {
-        let period = |one: &Point| (one.at_ms - 1) / (rule.dedup_interval_ms as Ms).max(1);
+        let period = |point: &Point| (point.at_ms - 1) / (rule.dedup_interval_ms as Ms).max(1);
         let periods = self.points.chunk_by(|a, b| period(a) == period(b));
         let mut before = None;
         let with_increase = |point: &Point| match before.replace(point.value) {
@@ -111,35 +112,40 @@ pub(super) struct Group<'a> {
 impl<'a> Group<'a> {
     pub(super) fn new(inputs: &[&'a Input], rule: &AggregationRule) -> Self {
         Self {
-            inputs: inputs.iter().map(|one| (*one, one.counted(rule))).collect(),
+            inputs: inputs
+                .iter()
+                .map(|input| (*input, input.counted(rule)))
+                .collect(),
             interval_ms: rule.interval_ms as Ms,
         }
     }
 
     /// The samples of the interval that ends at `end_ms`.
     fn within<'b>(&self, all: &'b [(Point, f64)], end_ms: Ms) -> &'b [(Point, f64)] {
-        let count_until = |at_ms| all.partition_point(|(one, _)| one.at_ms <= at_ms);
+        let count_until = |at_ms| all.partition_point(|(point, _)| point.at_ms <= at_ms);
         &all[count_until(end_ms - self.interval_ms)..count_until(end_ms)]
     }
 
     /// The part of `sum` that a node may have forgotten.
     pub(super) fn orphaned(&self, end_ms: Ms) -> Option<f64> {
         let inputs = self.inputs.iter().map(|(input, _)| input);
-        let orphans = inputs.filter(|one| one.orphaned_ms.is_some_and(|at_ms| at_ms <= end_ms));
+        let orphans = inputs.filter(|input| input.orphaned_ms.is_some_and(|at_ms| at_ms <= end_ms));
         orphans
-            .filter_map(|one| one.latest(end_ms))
+            .filter_map(|input| input.latest(end_ms))
             .reduce(|a, b| a + b)
     }
 
     /// The first values in an interval that a node cannot tell from those of old series, and why.
     pub(super) fn doubtful_firsts(&self, end_ms: Ms) -> (f64, Option<Limit>) {
-        let (mut sum, mut doubt) = (0.0, None);
+        let mut sum = 0.0;
+        let mut doubt = None;
         for (input, all) in &self.inputs {
             if let [(first, _)] = self.within(&all[..all.len().min(1)], end_ms)
                 && input.is_new
                 && input.doubt.is_some()
             {
-                (sum, doubt) = (sum + first.value, input.doubt);
+                sum += first.value;
+                doubt = input.doubt;
             }
         }
         (sum, doubt)
@@ -151,13 +157,14 @@ impl<'a> Group<'a> {
             .inputs
             .iter()
             .flat_map(|(_, all)| self.within(all, end_ms));
-        all.filter(|(one, _)| bucket_of(one.value) == range).count() as f64
+        all.filter(|(point, _)| bucket_of(point.value) == range)
+            .count() as f64
     }
 
     /// The `vmrange` of each bucket that has a sample at any time.
     pub(super) fn buckets(&self) -> BTreeSet<&'static str> {
         let all = self.inputs.iter().flat_map(|(_, all)| all);
-        all.map(|(one, _)| bucket_of(one.value)).collect()
+        all.map(|(point, _)| bucket_of(point.value)).collect()
     }
 
     /// An output's value at the end of an interval. For a running total, that is its increase.
@@ -171,12 +178,13 @@ impl<'a> Group<'a> {
         };
         let mut values = Vec::from_iter(counted().map(|(point, _)| point.value));
         values.sort_by(f64::total_cmp);
-        let (count, sum) = (values.len() as f64, values.iter().sum::<f64>());
+        let count = values.len() as f64;
+        let sum = values.iter().sum::<f64>();
         let increase = || counted().map(|(_, increase)| increase).sum::<f64>();
         let firsts = self.inputs.iter().filter(|(input, _)| input.is_new);
         let firsts = firsts
             .filter_map(|(_, all)| all.first())
-            .filter(|(one, _)| is_in(one));
+            .filter(|(point, _)| is_in(point));
         let sampled = self
             .inputs
             .iter()
@@ -191,7 +199,7 @@ impl<'a> Group<'a> {
         let variance = || {
             values
                 .iter()
-                .map(|one| (one - sum / count).powi(2))
+                .map(|value| (value - sum / count).powi(2))
                 .sum::<f64>()
                 / count
         };
@@ -200,11 +208,11 @@ impl<'a> Group<'a> {
                 return self
                     .inputs
                     .iter()
-                    .filter_map(|(one, _)| one.latest(end_ms))
+                    .filter_map(|(input, _)| input.latest(end_ms))
                     .reduce(|a, b| a + b);
             }
             _ if values.is_empty() => return None,
-            Total | Increase => increase() + firsts.map(|(one, _)| one.value).sum::<f64>(),
+            Total | Increase => increase() + firsts.map(|(point, _)| point.value).sum::<f64>(),
             TotalPrometheus | IncreasePrometheus => increase(),
             SumSamples | SumSamplesTotal => sum,
             CountSamples => count,
@@ -218,7 +226,7 @@ impl<'a> Group<'a> {
             Stddev => variance().sqrt(),
             Quantiles => values[values.len() / 2],
             UniqueSamples => {
-                BTreeSet::from_iter(values.iter().map(|one| one.to_bits())).len() as f64
+                BTreeSet::from_iter(values.iter().map(|value| value.to_bits())).len() as f64
             }
             Last => counted().max_by_key(|(point, _)| point.time_ms)?.0.value,
             HistogramBucket => unreachable!("it has a value for each bucket"),
@@ -232,19 +240,21 @@ impl<'a> Group<'a> {
             .iter()
             .flat_map(|(_, all)| self.within(all, end_ms));
         let points = points.map(|(point, _)| point);
-        let latest_ms = points.clone().map(|one| one.time_ms).max();
-        points.filter(|one| Some(one.time_ms) == latest_ms).count() > 1
+        let latest_ms = points.clone().map(|point| point.time_ms).max();
+        points
+            .filter(|point| Some(point.time_ms) == latest_ms)
+            .count()
+            > 1
     }
 
     /// An input's rate in the last interval up to `end_ms` in which its timestamp rose.
     fn rate(&self, all: &[(Point, f64)], end_ms: Ms) -> Option<f64> {
-        let mut renewals = Vec::from_iter(&all[..all.partition_point(|it| it.0.at_ms <= end_ms)]);
-        renewals.dedup_by_key(|(one, _)| one.time_ms);
-        let (number, (last, _)) = (
-            |one: &Point| (one.at_ms - 1) / self.interval_ms,
-            renewals.last()?,
-        );
-        let first = renewals.partition_point(|(one, _)| number(one) < number(last));
+        let mut renewals =
+            Vec::from_iter(&all[..all.partition_point(|point| point.0.at_ms <= end_ms)]);
+        renewals.dedup_by_key(|(point, _)| point.time_ms);
+        let number = |point: &Point| (point.at_ms - 1) / self.interval_ms;
+        let (last, _) = renewals.last()?;
+        let first = renewals.partition_point(|(point, _)| number(point) < number(last));
         let span_ms = last.time_ms - renewals[first.saturating_sub(1)].0.time_ms;
         let increase: f64 = renewals[first..].iter().map(|(_, increase)| increase).sum();
         (span_ms > 0).then(|| increase / (span_ms as f64 / 1e3))

@@ -12,7 +12,7 @@ impl Drill {
             let is_due = attempt.is_acknowledged() && attempt.sent_ms <= self.now_ms - DRAIN_MS;
             for sample in attempt
                 .samples()
-                .filter(|one| store.value(one.0, one.1) != Some(one.2))
+                .filter(|sample| store.value(sample.0, sample.1) != Some(sample.2))
             {
                 refused += u64::from(store.refused.contains(&sample));
                 if is_due && !attempt.is_destroyed {

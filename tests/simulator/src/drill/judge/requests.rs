@@ -28,7 +28,7 @@ impl Drill {
         ));
         if self.now_ms == self.long.until_ms {
             for (id, node) in self.nodes.iter().enumerate() {
-                if node.is_up() && !node.custody.waited_for(0, now(self.now_ms)).is_empty() {
+                if node.is_up() && !node.custody.awaited_nodes(0, now(self.now_ms)).is_empty() {
                     self.watch.add(Rule::FenceLeft, (id, self.now_ms), None);
                 }
             }

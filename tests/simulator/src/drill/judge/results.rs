@@ -70,7 +70,8 @@ fn visible(samples: &Samples, at_ms: Ms) -> Option<f64> {
 
 /// By how much a running total rises after `from_ms`, up to `until_ms`.
 fn increase(samples: &Samples, from_ms: Ms, until_ms: Ms) -> f64 {
-    let number = |(_, bits): (&Ms, &u64)| Some(f64::from_bits(*bits)).filter(|it| !it.is_nan());
+    let number =
+        |(_, bits): (&Ms, &u64)| Some(f64::from_bits(*bits)).filter(|value| !value.is_nan());
     let mut before = samples.range(..=from_ms).rev().find_map(number);
     let rise = |value: f64| match before.replace(value) {
         Some(before) if value >= before => value - before,
@@ -87,19 +88,22 @@ fn increase(samples: &Samples, from_ms: Ms, until_ms: Ms) -> f64 {
 impl Drill {
     pub(super) fn check_results(&self, database: &Database, watch: &mut Watch) {
         let endpoints = self.setup.endpoints(None);
-        let shaping = endpoints[0].shaping().expect("the endpoint has no rules");
+        let shaping = endpoints[0]
+            .shaping
+            .as_ref()
+            .expect("the endpoint has no rules");
         let mut by_target = BTreeMap::<u64, Vec<&Record>>::new();
         for record in &self.books.records {
             by_target.entry(record.target.key).or_default().push(record);
         }
         by_target
             .values_mut()
-            .for_each(|all| all.sort_by_key(|one| one.timestamp_ms));
-        let intervals = shaping.rules.iter().map(|it| it.interval_ms as Ms);
+            .for_each(|all| all.sort_by_key(|record| record.timestamp_ms));
+        let intervals = shaping.rules.iter().map(|rule| rule.interval_ms as Ms);
         let longest_ms = intervals.max().unwrap_or(0);
         let windows = self.windows(&by_target, longest_ms);
         for rule in &shaping.rules {
-            self.check_rule(rule, (&by_target, &windows), database, watch);
+            self.check_rule(rule, &by_target, &windows, database, watch);
         }
         if !shaping.drop_input {
             for records in by_target.values() {
@@ -107,9 +111,13 @@ impl Drill {
             }
         }
         for (name @ (_, labels), node, at_ms, bits) in &database.refused {
-            // Two nodes may each found a cluster, and scrape the same slots until those merge.
-            let raw = database.series.get(name).and_then(|it| it.get(""));
-            if *at_ms < START_MS + WARM_MS && raw.is_some_and(|it| it.contains_key(at_ms)) {
+            // Two nodes may each bootstrap a cluster, and scrape the same slots until those merge.
+            let raw = database
+                .series
+                .get(name)
+                .and_then(|by_tenant| by_tenant.get(""));
+            if *at_ms < START_MS + WARM_MS && raw.is_some_and(|samples| samples.contains_key(at_ms))
+            {
                 continue;
             }
             if node.is_empty() && self.is_scraped_twice_at_restart(labels, *at_ms) {
@@ -125,7 +133,7 @@ impl Drill {
             } else {
                 0
             };
-            let limit = excuse(&windows, None, (at_ms + ahead_ms, longest_ms + ahead_ms));
+            let limit = excuse(&windows, None, at_ms + ahead_ms, longest_ms + ahead_ms);
             let is_overtaken = node.is_empty() && self.is_unknown_to_founder(0, *at_ms);
             let limit = limit.or(is_overtaken.then_some(Limit::Overtaken));
             if limit.is_none() {
@@ -142,11 +150,15 @@ impl Drill {
         }
     }
 
-    /// Whether two nodes have this raw sample, because each has founded a cluster after a restart.
+    /// Whether two nodes have this raw sample, because each has bootstrapped a cluster after a
+    /// restart.
     fn is_scraped_twice_at_restart(&self, labels: &str, at_ms: Ms) -> bool {
-        let scrapes = (self.books.records.iter())
-            .filter(|one| one.samples != 0 && one.timestamp_ms == at_ms)
-            .filter(|one| labels.ends_with(&text_of(&labels_of(&one.target, ""))));
+        let scrapes = self
+            .books
+            .records
+            .iter()
+            .filter(|record| record.samples != 0 && record.timestamp_ms == at_ms)
+            .filter(|record| labels.ends_with(&text_of(&labels_of(&record.target, ""))));
         self.all_stopped().contains(&at_ms) && scrapes.count() > 1
     }
 
@@ -156,11 +168,12 @@ impl Drill {
         let all = || self.books.records.iter();
         let is_overtaken = |end: &Record| {
             let mut scrapes =
-                all().filter(|one| one.samples != 0 && one.target.key == end.target.key);
-            scrapes.any(|one| at_ms <= one.timestamp_ms && one.logged_ms <= end.logged_ms)
+                all().filter(|record| record.samples != 0 && record.target.key == end.target.key);
+            scrapes.any(|record| at_ms <= record.timestamp_ms && record.logged_ms <= end.logged_ms)
         };
-        (all().filter(|one| one.samples == 0 && one.timestamp_ms == at_ms))
-            .filter(|one| labels.ends_with(&text_of(&labels_of(&one.target, ""))))
+        all()
+            .filter(|record| record.samples == 0 && record.timestamp_ms == at_ms)
+            .filter(|record| labels.ends_with(&text_of(&labels_of(&record.target, ""))))
             .any(is_overtaken)
     }
 
@@ -172,13 +185,13 @@ impl Drill {
     /// Whether a scrape lacks the handover of what was known at `known_ms`, and a process has been
     /// killed or paused in between, or has ended without its files.
     fn has_lost_past(&self, known_ms: Ms, scrape: &Record) -> bool {
-        let pauses = self.faults.iter().filter(|one| one.kind == Kind::Pause);
+        let pauses = self.faults.iter().filter(|fault| fault.kind == Kind::Pause);
         let ends = self.kills.iter().chain(&self.books.markers_lost);
         let mut crashes = ends
             .chain(&self.books.inputs_lost)
-            // The question for the inputs follows the scrape.
+            // The request for the inputs follows the scrape.
             .map(|(_, at_ms)| (at_ms - SECOND / 2, *at_ms))
-            .chain(pauses.map(|one| (one.from_ms, one.to_ms)));
+            .chain(pauses.map(|fault| (fault.from_ms, fault.to_ms)));
         !scrape.continues
             && crashes.any(|(from_ms, to_ms)| {
                 from_ms <= scrape.timestamp_ms && known_ms <= to_ms + TAKEOVER_MS
@@ -187,10 +200,11 @@ impl Drill {
 
     fn is_first_of_founder(&self, scrape: &Record) -> bool {
         let is_first = |at_ms| (at_ms..at_ms + TAKEOVER_MS).contains(&scrape.timestamp_ms);
-        !scrape.continues && self.books.founded_anew_ms.is_some_and(is_first)
+        !scrape.continues && self.books.bootstrapped_again_ms.is_some_and(is_first)
     }
 
-    /// Whether two nodes have scraped one slot, because each has founded a cluster after a restart.
+    /// Whether two nodes have scraped one slot, because each has bootstrapped a cluster after a
+    /// restart.
     fn are_of_rival_clusters(&self, first: &Record, second: &Record) -> bool {
         first.node != second.node
             && first.timestamp_ms == second.timestamp_ms
@@ -205,8 +219,9 @@ impl Drill {
 
     /// Whether a target has new labels, and two of the peers that could confirm it are blind.
     fn is_unconfirmed(&self, scrape: &Record) -> bool {
-        let blind = self.blind(scrape.target.instance).filter(|one| {
-            one.node != Some(scrape.node) && (one.from_ms..one.to_ms).contains(&scrape.logged_ms)
+        let blind = self.blind(scrape.target.instance).filter(|fault| {
+            fault.node != Some(scrape.node)
+                && (fault.from_ms..fault.to_ms).contains(&scrape.logged_ms)
         });
         scrape.target.is_relabelled && !scrape.continues && blind.count() > 1
     }
@@ -215,10 +230,13 @@ impl Drill {
     fn follows_stop(&self, records: &[&Record], scrape: &Record) -> bool {
         let last = records
             .iter()
-            .rfind(|one| one.timestamp_ms < scrape.timestamp_ms);
+            .rfind(|record| record.timestamp_ms < scrape.timestamp_ms);
         last.is_some_and(|last| {
             let since = last.logged_ms..=scrape.logged_ms + SECOND / 2;
-            (self.books.stops.iter()).any(|(id, at_ms)| *id == last.node && since.contains(at_ms))
+            self.books
+                .stops
+                .iter()
+                .any(|(id, at_ms)| *id == last.node && since.contains(at_ms))
         })
     }
 
@@ -244,20 +262,20 @@ impl Drill {
                 crash(*at_ms - longest_ms, *at_ms);
             }
         }
-        for pause in self.faults.iter().filter(|one| one.kind == Kind::Pause) {
+        for pause in self.faults.iter().filter(|fault| fault.kind == Kind::Pause) {
             crash(pause.from_ms, pause.to_ms);
         }
         for (from_ms, until_ms) in &self.books.results_lost {
             windows.push((*from_ms..=*until_ms + TAKEOVER_MS, None, Limit::ResultsLost));
         }
         for records in by_target.values() {
-            let scrapes = Vec::from_iter(records.iter().filter(|one| one.samples != 0));
+            let scrapes = Vec::from_iter(records.iter().filter(|record| record.samples != 0));
             for index in 1..scrapes.len() {
                 let is_rival = self.are_of_rival_clusters(scrapes[index - 1], scrapes[index]);
                 let limit = if self.has_lost_past(scrapes[index - 1].timestamp_ms, scrapes[index]) {
                     Limit::ResultsAfterCrash
                 } else if is_rival || self.is_first_of_founder(scrapes[index]) {
-                    Limit::FoundedAnew
+                    Limit::BootstrappedAgain
                 } else if (self.is_revived(scrapes[index]) || follows_end(records, scrapes[index]))
                     && self.follows_stop(records, scrapes[index])
                 {
@@ -268,15 +286,14 @@ impl Drill {
                 // Each series has to be scraped again, and once more with a timestamp of its own.
                 let whole = scrapes[index + usize::from(is_rival)..]
                     .iter()
-                    .find(|one| one.samples & PASSING != 0);
-                let until_ms = whole.map_or(self.now_ms, |one| one.timestamp_ms + TAKEOVER_MS);
+                    .find(|record| record.samples & PASSING != 0);
+                let until_ms =
+                    whole.map_or(self.now_ms, |record| record.timestamp_ms + TAKEOVER_MS);
                 // Its handover may have gone to another node.
                 let until_ms =
                     until_ms.max(scrapes[index - 1].timestamp_ms + UNASSIGNED_MS + SECOND);
-                let (times, instance) = (
-                    scrapes[index - 1].timestamp_ms..=until_ms,
-                    records[0].target.instance,
-                );
+                let times = scrapes[index - 1].timestamp_ms..=until_ms;
+                let instance = records[0].target.instance;
                 windows.push((times, Some(instance), limit));
             }
         }
@@ -286,14 +303,15 @@ impl Drill {
     fn check_rule(
         &self,
         rule: &AggregationRule,
-        (by_target, windows): (&BTreeMap<u64, Vec<&Record>>, &[Window]),
+        by_target: &BTreeMap<u64, Vec<&Record>>,
+        windows: &[Window],
         database: &Database,
         watch: &mut Watch,
     ) {
         let mut groups = BTreeMap::<Name, (LabelsBuilder, Vec<Target>, Vec<Input>)>::new();
         for (records, name) in by_target
             .values()
-            .flat_map(|all| (0..EXPOSED.len()).map(move |it| (all, it)))
+            .flat_map(|all| (0..EXPOSED.len()).map(move |name_index| (all, name_index)))
         {
             let target = records[0].target;
             let mut labels = labels_of(&target, EXPOSED[name].0);
@@ -326,7 +344,7 @@ impl Drill {
                         interval_ms: rule.interval_ms as Ms,
                         group: &group,
                         inputs,
-                        instances: targets.iter().map(|one| one.instance).collect(),
+                        instances: targets.iter().map(|target| target.instance).collect(),
                     };
                     self.end_lingering(&mut series, watch);
                     self.check_intervals(&series, windows, watch);
@@ -336,17 +354,21 @@ impl Drill {
     }
 
     fn check_intervals(&self, series: &Series, windows: &[Window], watch: &mut Watch) {
-        let (name, output, interval_ms) = (&series.name, series.output, series.interval_ms);
+        let name = &series.name;
+        let output = series.output;
+        let interval_ms = series.interval_ms;
         let first_ms = (START_MS + WARM_MS) / interval_ms * interval_ms;
         let ends = (first_ms..self.now_ms - DRAIN_MS).step_by(interval_ms as usize);
         // How far a running total is ahead of the truth, and how far it may be.
-        let (mut excess, mut excused, mut made_up) = (0.0, 0.0, 0.0);
-        for end_ms in ends.filter(|it| it - interval_ms >= START_MS + WARM_MS - 4 * SECOND) {
+        let mut excess = 0.0;
+        let mut excused = 0.0;
+        let mut made_up = 0.0;
+        for end_ms in ends.filter(|end| end - interval_ms >= START_MS + WARM_MS - 4 * SECOND) {
             let Some((found, expected)) = series.compare(end_ms) else {
                 continue;
             };
             let more = found.unwrap_or(0.0) - expected.unwrap_or(0.0);
-            let mut limit = excuse(windows, Some(&series.instances), (end_ms, interval_ms));
+            let mut limit = excuse(windows, Some(&series.instances), end_ms, interval_ms);
             if limit.is_none() && more >= 0.0 {
                 // A node that returns adds what its crash has left out.
                 let missing = match is_increase(output) {
@@ -363,8 +385,9 @@ impl Drill {
             if limit.is_none() || more > JUMP_MIN && is_increase(output) {
                 let shown = series.of_nodes.iter();
                 let shown = shown.filter_map(|(node, all)| Some((node, visible(all, end_ms)?)));
-                let (at, shown) = (seconds(end_ms), Vec::from_iter(shown));
-                (watch.counts).push(format!(
+                let at = seconds(end_ms);
+                let shown = Vec::from_iter(shown);
+                watch.counts.push(format!(
                     "{at} {name:?} is {found:?}, not {expected:?}: {shown:?}"
                 ));
             }
@@ -375,9 +398,9 @@ impl Drill {
         let is_of_counters = !name.1.contains("gauge") && is_total(output) && is_increase(output);
         if is_of_counters && excess > f64::min(excused, JUMP_MIN) {
             watch.counts.push(format!("{name:?} is {excess} too high"));
-            // A series that the founder's first scrape lacks is new to it.
-            let is_new = self.books.founded_anew_ms.is_some() && name.1.contains("passing");
-            let limit = is_new.then_some(Limit::FoundedAnew);
+            // A series that the bootstrap node's first scrape lacks is new to it.
+            let is_new = self.books.bootstrapped_again_ms.is_some() && name.1.contains("passing");
+            let limit = is_new.then_some(Limit::BootstrappedAgain);
             watch.add(Rule::TotalJumps, (series.instances[0], self.now_ms), limit);
         }
     }
@@ -393,21 +416,28 @@ impl Drill {
             LOOKBACK_MS
         };
         let is_taken = |id: NodeId, killed_ms: Ms, input: &Input| {
-            let before = input.scraped_by.iter().rfind(|it| it.0 <= killed_ms);
+            let before = input
+                .scraped_by
+                .iter()
+                .rfind(|scrape| scrape.0 <= killed_ms);
             before.is_some_and(|(at_ms, node)| *node == id && killed_ms - at_ms <= INTERVAL_MS)
                 && input
                     .points
                     .iter()
-                    .any(|one| (1..=known_ms).contains(&(one.at_ms - killed_ms)))
+                    .any(|point| (1..=known_ms).contains(&(point.at_ms - killed_ms)))
         };
-        let killed = (self.kills.iter().copied())
-            .filter(|(id, at_ms)| !series.inputs.iter().any(|one| is_taken(*id, *at_ms, one)));
-        let killed = killed.map(|own| (own, Limit::ResultsLinger));
+        let killed = self.kills.iter().copied().filter(|(id, at_ms)| {
+            !series
+                .inputs
+                .iter()
+                .any(|input| is_taken(*id, *at_ms, input))
+        });
+        let killed = killed.map(|instance| (instance, Limit::ResultsLinger));
         let lost = self
             .books
             .markers_lost
             .iter()
-            .map(|own| (*own, Limit::ResultsLost));
+            .map(|instance| (*instance, Limit::ResultsLost));
         for ((id, ended_ms), limit) in killed.chain(lost).filter(|_| !is_total(series.output)) {
             let at_ms = ended_ms + TAKEOVER_MS + series.interval_ms;
             let own = series
@@ -431,14 +461,15 @@ impl Drill {
         database: &Database,
         watch: &mut Watch,
     ) {
-        let (target, interval_ms) = (records[0].target, shaping.downsampling_ms as Ms);
+        let target = records[0].target;
+        let interval_ms = shaping.downsampling_ms as Ms;
         // Without downsampling, each slot keeps its sample.
-        let period = |one: &Record| match interval_ms {
-            0 => target.slots().number_at(one.timestamp_ms),
-            _ => one.timestamp_ms / interval_ms,
+        let period = |record: &Record| match interval_ms {
+            0 => target.slots().number_at(record.timestamp_ms),
+            _ => record.timestamp_ms / interval_ms,
         };
-        let is_due = |one: &&&Record| {
-            one.samples != 0 && one.timestamp_ms < self.now_ms - DRAIN_MS - interval_ms
+        let is_due = |record: &&&Record| {
+            record.samples != 0 && record.timestamp_ms < self.now_ms - DRAIN_MS - interval_ms
         };
         let records = Vec::from_iter(records.iter().filter(is_due).copied());
         for (name, (metric, bit)) in EXPOSED.into_iter().enumerate() {
@@ -446,7 +477,7 @@ impl Drill {
             let stored = database
                 .series
                 .get(&self.name_of(&target, &labels))
-                .and_then(|it| it.get(""));
+                .and_then(|by_tenant| by_tenant.get(""));
             if shaping
                 .rules
                 .iter()
@@ -460,34 +491,37 @@ impl Drill {
             for all in records.chunk_by(|a, b| period(a) == period(b)) {
                 let new = all
                     .iter()
-                    .filter(|one| one.samples & bit != 0 && !pages::is_repeat(one, name));
-                let mut new = Vec::from_iter(new.map(|one| point_of(one, name)));
+                    .filter(|record| record.samples & bit != 0 && !pages::is_repeat(record, name));
+                let mut new = Vec::from_iter(new.map(|record| point_of(record, name)));
                 // Two nodes may scrape one slot around a takeover.
-                new.dedup_by_key(|one| one.time_ms);
-                let is_kept = |one: &&Point| {
-                    stored.is_some_and(|it| it.get(&one.time_ms) == Some(&one.value.to_bits()))
+                new.dedup_by_key(|point| point.time_ms);
+                let is_kept = |point: &&Point| {
+                    stored.is_some_and(|samples| {
+                        samples.get(&point.time_ms) == Some(&point.value.to_bits())
+                    })
                 };
                 let kept = new.iter().filter(is_kept).count();
                 // A series gets one more whenever its target moves or its series change.
-                let changes = all.windows(2).filter(|it| {
-                    it[1].succeeded_ms.is_none()
-                        || it[0].node != it[1].node
-                        || it[0].samples != it[1].samples
+                let changes = all.windows(2).filter(|window| {
+                    window[1].succeeded_ms.is_none()
+                        || window[0].node != window[1].node
+                        || window[0].samples != window[1].samples
                 });
                 let spot = (target.instance, all[0].timestamp_ms);
                 // Of two scrapes of a slot, the receiver may take the one without this series.
-                let slot = |one: &Record| target.slots().number_at(one.timestamp_ms);
-                let has_twin_without = |one: &&Record| {
-                    let mut others = all.iter().filter(|other| other.node != one.node);
-                    others.any(|other| slot(other) == slot(one) && other.samples & bit == 0)
+                let slot = |record: &Record| target.slots().number_at(record.timestamp_ms);
+                let has_twin_without = |record: &&Record| {
+                    let mut others = all.iter().filter(|other| other.node != record.node);
+                    others.any(|other| slot(other) == slot(record) && other.samples & bit == 0)
                 };
-                let mut with_series = all.iter().filter(|one| one.samples & bit != 0);
+                let mut with_series = all.iter().filter(|record| record.samples & bit != 0);
                 if kept == 0 && !new.is_empty() && !with_series.all(has_twin_without) {
-                    let is_lost = all.iter().any(|one| one.end.is_some());
+                    let is_lost = all.iter().any(|record| record.end.is_some());
                     let is_overtaken = all
                         .iter()
-                        .any(|it| self.is_unknown_to_founder(0, it.logged_ms));
-                    let limit = (is_lost.then_some(Limit::ResultsLost))
+                        .any(|record| self.is_unknown_to_founder(0, record.logged_ms));
+                    let limit = is_lost
+                        .then_some(Limit::ResultsLost)
                         .or(is_overtaken.then_some(Limit::Overtaken));
                     watch.add(Rule::Thinned, spot, limit);
                 } else if kept > 1 + changes.count() && !pages::is_stamped(target.instance, name) {
@@ -500,8 +534,10 @@ impl Drill {
 
 /// Whether a scrape is the first after its target's staleness markers, as when old labels return.
 fn follows_end(records: &[&Record], scrape: &Record) -> bool {
-    let last = (records.iter()).rfind(|one| one.timestamp_ms < scrape.timestamp_ms);
-    last.is_some_and(|one| one.samples == 0)
+    let last = records
+        .iter()
+        .rfind(|record| record.timestamp_ms < scrape.timestamp_ms);
+    last.is_some_and(|record| record.samples == 0)
 }
 
 fn is_increase(output: Output) -> bool {
@@ -524,9 +560,10 @@ fn is_total(output: Output) -> bool {
 fn excuse(
     windows: &[Window],
     instances: Option<&[usize]>,
-    (end_ms, interval_ms): (Ms, Ms),
+    end_ms: Ms,
+    interval_ms: Ms,
 ) -> Option<Limit> {
-    let concerns = |own: &usize| instances.is_none_or(|all| all.contains(own));
+    let concerns = |instance: &usize| instances.is_none_or(|all| all.contains(instance));
     let is_touched = |(times, instance, _): &&Window| {
         end_ms >= *times.start()
             && end_ms - interval_ms < *times.end()
@@ -541,7 +578,7 @@ impl Series<'_> {
         let of_input = |(input, instance): (&Input, &usize)| {
             input.increase_where(|from_ms, to_ms| {
                 to_ms <= end_ms
-                    && excuse(windows, Some(&[*instance]), (to_ms, to_ms - from_ms)).is_some()
+                    && excuse(windows, Some(&[*instance]), to_ms, to_ms - from_ms).is_some()
             })
         };
         self.inputs.iter().zip(&self.instances).map(of_input).sum()
@@ -550,7 +587,9 @@ impl Series<'_> {
     /// What a query over all nodes finds and what it should, if those differ.
     fn compare(&self, end_ms: Ms) -> Option<(Option<f64>, Option<f64>)> {
         use Output::*;
-        let (group, output, of_nodes) = (self.group, self.output, &self.of_nodes);
+        let group = self.group;
+        let output = self.output;
+        let of_nodes = &self.of_nodes;
         let values = Vec::from_iter(of_nodes.values().filter_map(|all| visible(all, end_ms)));
         let all = values.iter().copied();
         let mut expected = match output {
@@ -604,22 +643,26 @@ fn point_of(record: &Record, name: usize) -> Point {
 
 /// The series `name` in a target's records.
 fn input_of(drill: &Drill, records: &[&Record], name: usize) -> Input {
-    let (bit, mut input) = (EXPOSED[name].1, Input::default());
+    let bit = EXPOSED[name].1;
+    let mut input = Input::default();
     let is_stamped = pages::is_stamped(records[0].target.instance, name);
     let mut has_succeeded = false;
     for (index, record) in records.iter().enumerate() {
         // Markers from an outdated handover lack the newer series, which a query then still sees.
-        let mut ends = records[index..].iter().take_while(|one| one.samples == 0);
-        let is_ended_later = record.markers & bit == 0 && ends.any(|one| one.markers & bit != 0);
+        let mut ends = records[index..]
+            .iter()
+            .take_while(|record| record.samples == 0);
+        let is_ended_later =
+            record.markers & bit == 0 && ends.any(|record| record.markers & bit != 0);
         if input.points.is_empty() && (has_succeeded || !record.is_new) {
             let is_after_crash = drill.has_lost_past(record.timestamp_ms - LOOKBACK_MS, record);
-            input.doubt = (input
+            input.doubt = input
                 .doubt
-                .or(is_after_crash.then_some(Limit::ResultsAfterCrash)))
-            .or(drill
-                .is_revived(record)
-                .then_some(Limit::RemovedTargetRevived))
-            .or(drill.is_unconfirmed(record).then_some(Limit::BlindWitness));
+                .or(is_after_crash.then_some(Limit::ResultsAfterCrash))
+                .or(drill
+                    .is_revived(record)
+                    .then_some(Limit::RemovedTargetRevived))
+                .or(drill.is_unconfirmed(record).then_some(Limit::BlindWitness));
         }
         if record.samples & bit != 0 {
             input.is_new |= input.points.is_empty() && (has_succeeded || record.is_new);
@@ -630,7 +673,8 @@ fn input_of(drill: &Drill, records: &[&Record], name: usize) -> Input {
             input.markers.push(record.timestamp_ms);
         }
         has_succeeded |= record.samples & STEADY != 0;
-        (input.scraped_by)
+        input
+            .scraped_by
             .extend((record.samples != 0).then_some((record.timestamp_ms, record.node)));
     }
     // A target that goes around a crash or a handover may get its markers late, or never.

@@ -17,11 +17,13 @@ impl Drill {
     fn skipped_for_other_labels(&self, scrapes: &[&Record]) -> i64 {
         let runs = Vec::from_iter(scrapes.chunk_by(|a, b| a.target.key == b.target.key));
         let gap = |[before, _, after]: &[&[&Record]; 3]| {
-            let (last, next) = (before.last()?, after[0]);
-            let (slots, between) = (last.target.slots(), last.logged_ms..next.logged_ms);
-            let has_ended = self.books.records.iter().any(|it| {
-                (it.target.key, it.samples) == (last.target.key, 0)
-                    && between.contains(&it.logged_ms)
+            let last = before.last()?;
+            let next = after[0];
+            let slots = last.target.slots();
+            let between = last.logged_ms..next.logged_ms;
+            let has_ended = self.books.records.iter().any(|record| {
+                (record.target.key, record.samples) == (last.target.key, 0)
+                    && between.contains(&record.logged_ms)
             });
             let slots = slots.number_at(next.timestamp_ms) - slots.number_at(last.timestamp_ms);
             (!has_ended).then_some((slots - 1).max(0))
@@ -31,26 +33,35 @@ impl Drill {
 
     pub(super) fn check_slots(&self, watch: &mut Watch) {
         let mut scrapes = vec![Vec::<&Record>::new(); self.world.lives.len()];
-        for record in self.books.records.iter().filter(|one| one.samples != 0) {
+        for record in self
+            .books
+            .records
+            .iter()
+            .filter(|record| record.samples != 0)
+        {
             scrapes[record.target.instance].push(record);
         }
         // A node that was paused does not know what has become of its peers and targets since.
         let has_other_moves = !self.kills.is_empty()
-            || (self.faults.iter())
-                .any(|one| matches!(one.kind, Kind::Join | Kind::Leave | Kind::Rollout));
-        let pauses =
-            (self.faults.iter()).filter(|one| SILENCES.contains(&one.kind) && has_other_moves);
-        let unheard = pauses.map(|one| (one.to_ms - one.from_ms) / self.world.interval_ms);
+            || self
+                .faults
+                .iter()
+                .any(|fault| matches!(fault.kind, Kind::Join | Kind::Leave | Kind::Rollout));
+        let pauses = self
+            .faults
+            .iter()
+            .filter(|fault| SILENCES.contains(&fault.kind) && has_other_moves);
+        let unheard = pauses.map(|fault| (fault.to_ms - fault.from_ms) / self.world.interval_ms);
         let inexact = SLOTS_PER_CRASH * self.crashes() as i64 + unheard.sum::<i64>();
         let stopped = (self.all_stopped().end - self.all_stopped().start) / self.world.interval_ms;
         for (instance, scrapes) in scrapes.iter().enumerate() {
             // The slots that were certainly missed, and those that may have been.
-            let (mut missed, mut doubtful, mut at_ms) = (0, 0, self.now_ms);
+            let mut missed = 0;
+            let mut doubtful = 0;
+            let mut at_ms = self.now_ms;
             for pair in scrapes.windows(2) {
-                let (slots, [from_ms, to_ms]) = (
-                    pair[0].target.slots(),
-                    [0, 1].map(|at| pair[at].timestamp_ms),
-                );
+                let slots = pair[0].target.slots();
+                let [from_ms, to_ms] = [0, 1].map(|at| pair[at].timestamp_ms);
                 let count = if pair[0].target.key == pair[1].target.key {
                     slots.number_at(to_ms) - slots.number_at(from_ms) - 1
                 } else {
@@ -59,12 +70,13 @@ impl Drill {
                     (to_ms - from_ms) / self.world.interval_ms - 1
                 };
                 if count > 0 && to_ms > START_MS + self.warm_ms {
-                    (missed, at_ms) = (missed + count, from_ms);
+                    missed += count;
+                    at_ms = from_ms;
                 }
             }
             doubtful += self.skipped_for_other_labels(scrapes);
             // The next process cannot know of a scrape that a kill has taken with it.
-            let is_gone = |one: &&&Record| matches!(one.end, Some(End::Unwritten(_)));
+            let is_gone = |record: &&&Record| matches!(record.end, Some(End::Unwritten(_)));
             doubtful += scrapes.iter().filter(is_gone).count() as i64;
             // Discovery takes time, so the slots just after an instance was added or before it was
             // removed may count or not.
@@ -73,12 +85,14 @@ impl Drill {
                 .removed_ms
                 .map_or(self.now_ms, |at_ms| at_ms + self.world.interval_ms);
             let [first_ms, last_ms] = [scrapes.first(), scrapes.last()]
-                .map(|one| one.map_or(end_ms, |one| one.timestamp_ms));
+                .map(|scrape| scrape.map_or(end_ms, |record| record.timestamp_ms));
             doubtful += (first_ms - life.added_ms).max(0) / self.world.interval_ms
                 + (end_ms - last_ms).max(0) / self.world.interval_ms;
             // Slots of a new instance that are due after discovery should have found it.
             let unseen_ms = first_ms - life.added_ms.max(START_MS + self.warm_ms) - DISCOVERY_MS;
-            let is_shifted = scrapes.first().is_some_and(|one| one.target.is_relabelled);
+            let is_shifted = scrapes
+                .first()
+                .is_some_and(|record| record.target.is_relabelled);
             let unseen = (unseen_ms / self.world.interval_ms - i64::from(is_shifted)).max(0);
             let counted = self.books.accounts[instance].missed as i64;
             let (rule, off) = match counted < missed + unseen {
@@ -93,7 +107,7 @@ impl Drill {
                 (Limit::AllStopped, stopped),
             ];
             if rule == Rule::Overcounted && self.all_stopped().contains(&at_ms) {
-                // Nodes pass on the last scrapes in their logs, and count the slots since those.
+                // Nodes pass on the last scrapes in their WALs, and count the slots since those.
                 let since_ms = self.all_stopped().start - self.faults[0].from_ms;
                 excuses.push((Limit::AllStopped, since_ms / self.world.interval_ms));
             } else if rule == Rule::Uncounted && self.blind(instance).count() > 0 {

@@ -28,7 +28,8 @@ impl Watch {
     pub(in crate::drill) fn note_faults(
         &mut self,
         process: Process,
-        (before, after): (&[Fault], &[Fault]),
+        before: &[Fault],
+        after: &[Fault],
         at_ms: Ms,
     ) {
         for (index, fault) in after.iter().enumerate() {
@@ -50,8 +51,8 @@ impl Watch {
     /// Whether the process gave up its targets as unreachable before this time.
     pub(super) fn has_given_up_targets(&self, process: Process, before_ms: Ms) -> bool {
         let mut steps = self.steps.iter();
-        steps.any(|one| {
-            one.process == process && one.fault == Fault::Targets && one.at_ms <= before_ms
+        steps.any(|step| {
+            step.process == process && step.fault == Fault::Targets && step.at_ms <= before_ms
         })
     }
 }
@@ -60,10 +61,11 @@ impl Drill {
     pub(super) fn check_steps(&self, watch: &mut Watch) {
         let steps = std::mem::take(&mut watch.steps);
         for (index, step) in steps.iter().enumerate() {
-            let (id, spot) = (step.process.0, (step.process.0, step.at_ms));
+            let id = step.process.0;
+            let spot = (step.process.0, step.at_ms);
             let kinds = match step.fault {
-                Fault::Receiver(_) => &[Kind::ReceiverOne, Kind::LostAnswers][..],
-                Fault::Log => &[Kind::FullDisk, Kind::HungDisk],
+                Fault::Receiver(_) => &[Kind::ReceiverOne, Kind::LostResponses][..],
+                Fault::Wal => &[Kind::FullDisk, Kind::HungDisk],
                 Fault::Targets => &[Kind::Unreachable],
                 Fault::CrashLoop => &[Kind::CrashLoop],
                 Fault::Discovery(..) => &[Kind::DiscoveryEmpty, Kind::DiscoveryLate],
@@ -71,8 +73,8 @@ impl Drill {
             let causes = self
                 .faults
                 .iter()
-                .filter(|one| one.node == Some(id) && kinds.contains(&one.kind));
-            let causes = causes.filter(|one| one.from_ms <= step.at_ms).count();
+                .filter(|fault| fault.node == Some(id) && kinds.contains(&fault.kind));
+            let causes = causes.filter(|fault| fault.from_ms <= step.at_ms).count();
             let is_repeated = |old: &&Step| {
                 let is_retry = step.fault == Fault::Targets && step.at_ms - old.at_ms >= RETRY_MS;
                 old.process == step.process && is_same(&old.fault, &step.fault) && !is_retry
@@ -88,19 +90,26 @@ impl Drill {
     /// Checks that a node which has died alone is replaced in time, and that no healthy one idles
     /// while new settings leave all targets as they are.
     pub(super) fn check_shares(&mut self) {
-        let lasting =
-            (self.faults.iter()).filter(|it| (it.from_ms..=it.to_ms).contains(&self.now_ms));
-        let [fault] = Vec::from_iter(lasting.filter(|it| it.kind != Kind::ReceiverAll))[..] else {
+        let lasting = self
+            .faults
+            .iter()
+            .filter(|fault| (fault.from_ms..=fault.to_ms).contains(&self.now_ms));
+        let [fault] = Vec::from_iter(lasting.filter(|fault| fault.kind != Kind::ReceiverAll))[..]
+        else {
             return;
         };
-        let running = || self.nodes.iter().filter(|one| one.phase == Phase::Running);
+        let running = || {
+            self.nodes
+                .iter()
+                .filter(|node| node.phase == Phase::Running)
+        };
         let count = |node: &Node| node.jobs.iter().map(|job| job.sent.len()).sum::<usize>();
         let is_broken = match fault.kind {
             Kind::Spot if self.now_ms - fault.from_ms > TAKEOVER_MS => {
                 running().map(count).sum::<usize>() < self.world.lives.len()
             }
             Kind::Rollout if !fault.relabels() => {
-                running().any(|one| one.is_ready(self.now_ms) && count(one) == 0)
+                running().any(|node| node.is_ready(self.now_ms) && count(node) == 0)
             }
             _ => false,
         };
@@ -110,21 +119,23 @@ impl Drill {
     }
 
     pub(super) fn check_share_given_up(&mut self) {
-        let running = || self.nodes.iter().filter(|one| one.phase != Phase::Off);
+        let running = || self.nodes.iter().filter(|node| node.phase != Phase::Off);
         for job in 0..JOBS {
             let concerns =
                 |fault: &Fault| !matches!(fault, Fault::Discovery(id, _) if *id != job_id(job).0);
             let count = running()
-                .filter(|one| one.checks.faults().any(concerns))
+                .filter(|node| node.checks.faults().any(concerns))
                 .count();
             if 2 * count > running().count() {
-                let is_new = |one: &Node| {
-                    one.is_crash_looping(self.now_ms) && self.now_ms - one.started_ms < 6 * SECOND
+                let is_new = |node: &Node| {
+                    node.is_crash_looping(self.now_ms) && self.now_ms - node.started_ms < 6 * SECOND
                 };
                 let steps = self.watch.steps.iter().rev();
-                let recent = steps.take_while(|one| self.now_ms - one.at_ms < 6 * SECOND);
-                let are_together = recent.clone().any(|one| {
-                    (recent.clone()).any(|it| it.at_ms == one.at_ms && it.process != one.process)
+                let recent = steps.take_while(|step| self.now_ms - step.at_ms < 6 * SECOND);
+                let are_together = recent.clone().any(|step| {
+                    recent.clone().any(|other_step| {
+                        other_step.at_ms == step.at_ms && other_step.process != step.process
+                    })
                 });
                 let is_partial = are_together || running().any(is_new);
                 let limit = is_partial.then_some(Limit::StepOnPartialView);

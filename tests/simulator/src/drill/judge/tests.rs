@@ -51,7 +51,8 @@ fn watched(drill: &Drill) -> Vec<Rule> {
 fn broken_by(harm: impl FnOnce(&mut Drill, usize)) -> Vec<Rule> {
     let mut drill = played(Kind::ReceiverOne);
     let mut records = drill.books.records.iter();
-    let late = records.position(|one| one.markers != 0 && one.logged_ms > START_MS + 40 * SECOND);
+    let late =
+        records.position(|record| record.markers != 0 && record.logged_ms > START_MS + 40 * SECOND);
     harm(&mut drill, late.expect("no series has ended"));
     judged(drill)
 }
@@ -85,7 +86,9 @@ fn a_missing_record_is_noticed() {
 fn a_refusal_that_is_not_counted_is_noticed() {
     let broken = broken_by(|drill, id| {
         let id = add_missing(drill, id, None);
-        (drill.stores[0].refused).extend(drill.books.records[id].all_samples(id));
+        drill.stores[0]
+            .refused
+            .extend(drill.books.records[id].all_samples(id));
     });
     assert!(broken.contains(&Rule::Refused), "{broken:?}");
     assert!(broken.contains(&Rule::LossHidden), "{broken:?}");
@@ -103,7 +106,7 @@ fn wrong_counts_are_noticed() {
 fn a_missed_slot_that_no_node_has_counted_is_noticed() {
     let broken = broken_by(|drill, id| {
         let mut later = drill.books.records[id..].iter_mut();
-        later.find(|one| one.markers == 0).unwrap().samples = 0;
+        later.find(|record| record.markers == 0).unwrap().samples = 0;
     });
     assert_eq!(broken, [Rule::Uncounted]);
 }
@@ -115,11 +118,11 @@ fn a_log_that_was_sent_twice_excuses_only_its_refused_samples() {
             let samples = Vec::from_iter(drill.books.records[id].all_samples(id));
             drill.books.counters[0].lost += samples.len() as u64 + more;
             drill.stores[0].refused.extend(samples);
-            let log = Contents {
+            let wal = Contents {
                 records: vec![id, id + 1],
                 pushes: Vec::new(),
             };
-            drill.books.sent_twice.push((Limit::KilledInMove, log));
+            drill.books.sent_twice.push((Limit::KilledInMove, wal));
         })
     };
     assert_eq!(broken_with(0), []);
@@ -239,7 +242,7 @@ fn a_lost_push_and_a_sender_that_is_shut_out_are_noticed() {
     assert_eq!(broken_with_pushes_by(|_| ()), []);
     let broken = broken_with_pushes_by(|drill| {
         let mut attempts = drill.books.pushes.iter();
-        let first = attempts.find(|one| one.is_acknowledged()).unwrap();
+        let first = attempts.find(|attempt| attempt.is_acknowledged()).unwrap();
         drill.stores[0].flip_marker(first.samples().next().unwrap());
     });
     assert_eq!(broken, [Rule::PushLost]);
@@ -328,11 +331,13 @@ fn stale_targets_are_noticed() {
 #[test]
 fn needless_and_repeated_steps_are_noticed() {
     let again = Fault::Receiver("main".to_owned());
-    for (fault, rule) in [(Fault::Log, Rule::NeedlessStep), (again, Rule::Flapping)] {
+    for (fault, rule) in [(Fault::Wal, Rule::NeedlessStep), (again, Rule::Flapping)] {
         let broken = broken_by(|drill, _| {
             let process = (plan::NODES - 1, drill.nodes[plan::NODES - 1].started_ms);
             for fault in [fault.clone(), fault] {
-                (drill.watch).note_faults(process, (&[], &[fault]), drill.now_ms);
+                drill
+                    .watch
+                    .note_faults(process, &[], &[fault], drill.now_ms);
             }
         });
         assert_eq!(broken, [rule]);
@@ -342,14 +347,15 @@ fn needless_and_repeated_steps_are_noticed() {
 #[test]
 fn retention_counts_nothing_as_lost_that_another_url_has_got() {
     let suits = |drill: &Drill| match drill.setup.entries[..] {
-        [one] => one.has_urls && !one.has_tenants && !one.is_fresh_first,
+        [entry] => entry.has_urls && !entry.has_tenants && !entry.is_fresh_first,
         _ => false,
     };
     let mut drill = (1..)
         .map(|seed| Drill::unstarted(seed, false))
         .find(suits)
         .unwrap();
-    let (kind, from_ms) = (Kind::ReceiverAll, drill.now_ms + 20 * SECOND);
+    let kind = Kind::ReceiverAll;
+    let from_ms = drill.now_ms + 20 * SECOND;
     let outage = |detail| plan::Fault {
         kind,
         node: None,
@@ -359,19 +365,22 @@ fn retention_counts_nothing_as_lost_that_another_url_has_got() {
     };
     let of_one_url = (0..)
         .map(outage)
-        .find(|it| !it.affects(&drill.setup, (0, 1), None));
-    (drill.faults, drill.long.retention_ms) = (Vec::from_iter(of_one_url), Some(30 * SECOND));
+        .find(|fault| !fault.affects(&drill.setup, (0, 1), None));
+    drill.faults = Vec::from_iter(of_one_url);
+    drill.long.retention_ms = Some(30 * SECOND);
     drill.found();
     drill.play_all();
-    for log in drill.nodes.iter().flat_map(|node| node.logs.values()) {
-        log.add_to(&mut drill.books, drill.now_ms);
+    for wal in drill.nodes.iter().flat_map(|node| node.wals.values()) {
+        wal.add_to(&mut drill.books, drill.now_ms);
     }
     // What the queues had in memory is counted too, although it arrives in the end.
-    let (mut missing, mut late, store) = (0, 0, &drill.stores[0]);
+    let mut missing = 0;
+    let mut late = 0;
+    let store = &drill.stores[0];
     for (id, record) in drill.books.records.iter().enumerate() {
         for (series, at_ms, _) in record
             .all_samples(id)
-            .filter(|it| it.1 < from_ms + 500 * SECOND)
+            .filter(|sample| sample.1 < from_ms + 500 * SECOND)
         {
             match store.search(series, at_ms) {
                 Ok(at) => {
@@ -402,7 +411,7 @@ fn a_large_cluster_must_keep_its_budget_and_open_its_fences() {
         if drill.now_ms == until_ms {
             assert_eq!(watched(&drill), []);
             drill.requests[0] += 100;
-            drill.on_custody(1, ringscrape_custody::Custody::follow_all);
+            drill.on_custody(1, ringscrape_custody::Custody::wait_for_all_wals);
         }
         drill.step();
     }

@@ -69,7 +69,7 @@ fn two() -> ClusterView {
 #[test]
 fn status_of_two() {
     let expected = "\
-cluster blue, founded 2h1m ago, as a sees it
+cluster blue, bootstrapped 2h1m ago, as a sees it
 ! A node is down or cut off
     b is dead: other nodes took its targets
   Start it again with its disk, or repair the network. See /runbooks#a-lost-node
@@ -109,7 +109,7 @@ fn only_what_is_wrong_is_a_fault() {
     assert!(incidents(&view, &[])[0].details[0].contains("a is isolated"));
     view.is_isolated = false;
     view.members[0].state = MemberState::Suspect;
-    assert_eq!(incidents(&view, &[])[0].details, ["a does not answer"]);
+    assert_eq!(incidents(&view, &[])[0].details, ["a does not respond"]);
 }
 
 #[test]

@@ -4,15 +4,21 @@
 
 use crate::convert::tree::{Mapping, as_text};
 
-/// Takes the label from the value of a setting. It never returns a part of a password.
-type Reader = fn(&str) -> Option<String>;
+/// Derives the `instance` label from the value of a setting. It never returns any part of a
+/// password.
+type LabelExtractor = fn(&str) -> Option<String>;
 
-/// The integrations that are named after the server that they watch: the setting with its address,
-/// the default of that setting, and how it is read.
-const SOURCES: &[(&str, &str, &str, Reader)] = &[
+/// The integrations whose `instance` is the server that they monitor. Each row has the integration,
+/// the setting with the server's address, the default of that setting, and how to derive the label.
+const LABEL_SOURCES: &[(&str, &str, &str, LabelExtractor)] = &[
     ("apache_http", "scrape_uri", "http://localhost/", host),
     ("consul_exporter", "server", "http://localhost:8500", host),
-    ("dnsmasq_exporter", "dnsmasq_address", "localhost:53", whole),
+    (
+        "dnsmasq_exporter",
+        "dnsmasq_address",
+        "localhost:53",
+        whole_address,
+    ),
     (
         "elasticsearch_exporter",
         "address",
@@ -20,51 +26,57 @@ const SOURCES: &[(&str, &str, &str, Reader)] = &[
         host,
     ),
     ("github_exporter", "api_url", "https://api.github.com", host),
-    ("kafka_exporter", "kafka_uris", "", whole),
+    ("kafka_exporter", "kafka_uris", "", whole_address),
     (
         "memcached_exporter",
         "memcached_address",
         "localhost:11211",
-        whole,
+        whole_address,
     ),
     ("mongodb_exporter", "mongodb_uri", "", host),
     ("mssql", "connection_string", "", host),
     ("mysqld_exporter", "data_source_name", "", mysql),
     ("oracledb", "connection_string", "", host),
     ("postgres_exporter", "data_source_names", "", postgres),
-    ("redis_exporter", "redis_addr", "", whole),
-    ("snowflake", "account_name", "", whole),
-    ("squid", "address", "localhost:3128", whole),
+    ("redis_exporter", "redis_addr", "", whole_address),
+    ("snowflake", "account_name", "", whole_address),
+    ("squid", "address", "localhost:3128", whole_address),
 ];
-/// The integrations that are named by a hash of their settings.
-const HASHED: [&str; 2] = ["cloudwatch_exporter", "gcp_exporter"];
+/// The integrations whose `instance` is a hash of their settings.
+const HASHED_INTEGRATIONS: [&str; 2] = ["cloudwatch_exporter", "gcp_exporter"];
 
-/// `of_agent` is the agent's host and port. Returns `None` if the file does not tell the label.
-pub(super) fn of(integration: &str, settings: &Mapping, of_agent: &str) -> Option<String> {
+/// The `instance` label of an integration, or `None` if it cannot be derived from the file.
+/// `agent_address` is the agent's host and port.
+pub(super) fn instance_label(
+    integration: &str,
+    settings: &Mapping,
+    agent_address: &str,
+) -> Option<String> {
     if let Some(instance) = settings.text("instance") {
         return Some(instance.trim().to_owned());
     }
-    let Some((_, key, default, read)) = SOURCES.iter().find(|one| one.0 == integration) else {
-        return (!HASHED.contains(&integration)).then(|| of_agent.to_owned());
+    let Some((_, key, default, read)) = LABEL_SOURCES.iter().find(|source| source.0 == integration)
+    else {
+        return (!HASHED_INTEGRATIONS.contains(&integration)).then(|| agent_address.to_owned());
     };
     let given = settings.list(key);
     read(given.first().and_then(as_text).unwrap_or(default)).filter(|label| !label.is_empty())
 }
 
-fn whole(address: &str) -> Option<String> {
+fn whole_address(address: &str) -> Option<String> {
     (!address.contains('@')).then(|| address.to_owned())
 }
 
-/// What lies between the credentials and the query.
-fn place(address: &str) -> Option<&str> {
+/// The part of an address between the credentials and the query.
+fn address_part(address: &str) -> Option<&str> {
     let (credentials, rest) = address.rsplit_once('@').unwrap_or(("", address));
-    // Otherwise the `@` may be inside a password in the query.
+    // If a `?` precedes the `@`, the `@` may be inside a password in the query.
     (!credentials.contains('?')).then(|| rest.split('?').next())?
 }
 
 fn host(url: &str) -> Option<String> {
     Some(
-        place(url.split_once("://")?.1)?
+        address_part(url.split_once("://")?.1)?
             .split('/')
             .next()?
             .to_owned(),
@@ -72,14 +84,14 @@ fn host(url: &str) -> Option<String> {
 }
 
 fn postgres(url: &str) -> Option<String> {
-    let place = place(url.split_once("://")?.1)?;
+    let place = address_part(url.split_once("://")?.1)?;
     let (server, database) = place.split_once('/').unwrap_or((place, ""));
     Some(format!("postgresql://{server}/{database}"))
 }
 
 /// Reads `user:password@net(address)/database`.
 fn mysql(name: &str) -> Option<String> {
-    let (net, rest) = place(name)?.split_once('(')?;
+    let (net, rest) = address_part(name)?.split_once('(')?;
     let (address, database) = rest.split_once(")/")?;
     let net = if net.is_empty() { "tcp" } else { net };
     let port = if net == "tcp" && !address.contains([':', '$']) {
@@ -125,7 +137,10 @@ mod tests {
             ),
         ] {
             let settings = Mapping::of(&yaml::parse(settings).unwrap()).unwrap();
-            assert_eq!(of(integration, &settings, "box:1").as_deref(), expected);
+            assert_eq!(
+                instance_label(integration, &settings, "box:1").as_deref(),
+                expected
+            );
         }
     }
 }

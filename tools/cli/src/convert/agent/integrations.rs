@@ -4,7 +4,7 @@
 //! Source: Grafana Agent, static/integrations/manager.go, and for the feature `integrations-next`
 //! static/integrations/v2.
 
-use super::{HOST, instance_label};
+use super::{HOST_PLACEHOLDER, instance_label};
 use crate::convert::exporters::Exporter;
 use crate::convert::report::Report;
 use crate::convert::tree::{Mapping, as_text, items, list, text};
@@ -17,7 +17,7 @@ const JOB_KEYS: [&str; 4] = [
     "relabel_configs",
     "metric_relabel_configs",
 ];
-/// Its other settings that are not the exporter's own.
+/// The other settings that all integrations have, as opposed to those of the exporter itself.
 const COMMON_KEYS: [&str; 8] = [
     "enabled",
     "instance",
@@ -28,7 +28,8 @@ const COMMON_KEYS: [&str; 8] = [
     "blackbox_targets",
     "snmp_targets",
 ];
-/// The keys of `integrations` that are no integration, and that `integrations-next` lacks.
+/// The keys of `integrations` that are shared settings rather than integrations, and that
+/// `integrations-next` does not have.
 const SHARED_KEYS: [&str; 7] = [
     "prometheus_remote_write",
     "labels",
@@ -42,23 +43,24 @@ const SHARED_KEYS: [&str; 7] = [
 const OTHER_SIGNALS: [&str; 2] = ["eventhandler", "app_agent_receiver"];
 
 /// The `integrations` block.
-struct Block {
+struct IntegrationsBlock {
     keys: Mapping,
     /// Whether it is written for the feature `integrations-next`.
     is_next: bool,
     /// The agent's host and port.
-    agent: String,
+    agent_address: String,
 }
 
-/// Moves `integrations` into `metrics.configs`. Returns those that collect no metrics.
+/// Converts `integrations` to jobs in `metrics.configs`. Returns the names of the integrations that
+/// collect no metrics.
 pub(super) fn convert(file: &mut Mapping, port: &str, report: &mut Report) -> Vec<String> {
     let Some(keys) = file.get("integrations").and_then(Mapping::of) else {
         return Vec::new();
     };
     file.take("integrations");
-    let block = Block {
+    let block = IntegrationsBlock {
         is_next: is_next(&keys),
-        agent: format!("{HOST}:{port}"),
+        agent_address: format!("{HOST_PLACEHOLDER}:{port}"),
         keys,
     };
     if block.is_next && !block.keys.entries().is_empty() {
@@ -75,7 +77,8 @@ pub(super) fn convert(file: &mut Mapping, port: &str, report: &mut Report) -> Ve
         .and_then(Mapping::of)
         .unwrap_or_default()
         .list("configs");
-    let (mut staying, mut own_jobs) = (Vec::new(), Vec::new());
+    let mut staying = Vec::new();
+    let mut own_jobs = Vec::new();
     for entry in block.keys.entries() {
         let name = entry.key.strip_suffix("_configs").unwrap_or(&entry.key);
         if name == "metrics" || SHARED_KEYS.contains(&name) {
@@ -96,7 +99,7 @@ pub(super) fn convert(file: &mut Mapping, port: &str, report: &mut Report) -> Ve
             } else if !jobs.is_empty() {
                 let owner = block.autoscrape(&settings, "metrics_instance");
                 let owner = owner.as_ref().and_then(as_text);
-                add_to(&mut instances, owner.unwrap_or("default"), jobs);
+                add_jobs(&mut instances, owner.unwrap_or("default"), jobs);
             }
         }
     }
@@ -111,7 +114,8 @@ pub(super) fn convert(file: &mut Mapping, port: &str, report: &mut Report) -> Ve
     staying
 }
 
-/// The agent is told by a flag, but the two versions have few keys in common.
+/// Guesses from the keys whether the block is written for `integrations-next`. The agent learns
+/// this from a flag, but the two versions have few keys in common.
 fn is_next(keys: &Mapping) -> bool {
     keys.entries().iter().all(|entry| {
         let mut own_keys = JOB_KEYS.iter().chain(&["enabled"]);
@@ -121,8 +125,8 @@ fn is_next(keys: &Mapping) -> bool {
 }
 
 /// Adds `jobs` to the entry of `metrics.configs` with this `name`, which is created if needed.
-fn add_to(instances: &mut Vec<Node>, name: &str, jobs: Vec<Node>) {
-    let is_named = |one: &Mapping| one.text("name") == Some(name);
+fn add_jobs(instances: &mut Vec<Node>, name: &str, jobs: Vec<Node>) {
+    let is_named = |mapping: &Mapping| mapping.text("name") == Some(name);
     for node in instances.iter_mut() {
         if let Some(mut instance) = Mapping::of(node).filter(is_named) {
             instance.append("scrape_configs", jobs);
@@ -139,28 +143,30 @@ fn is_off(node: Option<&Node>) -> bool {
     ["false", "no", "off"].contains(&value.to_ascii_lowercase().as_str())
 }
 
-impl Block {
+impl IntegrationsBlock {
     /// A setting of `autoscrape`: the integration's own, or else the default for all.
     fn autoscrape(&self, settings: &Mapping, key: &str) -> Option<Node> {
-        let own = settings.get("autoscrape").and_then(|own| own.child(key));
+        let own = settings.get("autoscrape").and_then(|node| node.child(key));
         own.or_else(|| self.keys.get("metrics")?.child("autoscrape")?.child(key))
             .cloned()
     }
 
-    /// The jobs of one integration; `index` counts those of the same kind.
+    /// The jobs of one integration. `index` is its position among the integrations of the same
+    /// kind.
     fn jobs(&self, name: &str, index: usize, settings: &Mapping, report: &mut Report) -> Vec<Node> {
         let enabled = settings.get("enabled");
         if !self.is_next && (enabled.is_none() || is_off(enabled)) {
             return Vec::new();
         }
         let what = format!("integrations.{name}");
-        let Some(mut exporter) = Exporter::find(|one| one.agent == name || one.alloy == name)
+        let Some(mut exporter) =
+            Exporter::find(|exporter| exporter.agent_name == name || exporter.alloy_name == name)
         else {
-            report.lost(&what, "no standalone exporter is known for it");
+            report.not_converted(&what, "no standalone exporter is known for it");
             return Vec::new();
         };
         exporter.port = exporter.port.saturating_add(index as u16);
-        report.note(&what, &what_to_run(&exporter, settings));
+        report.note(&what, &run_instructions(&exporter, settings));
         let switch = match self.is_next {
             true => self.autoscrape(settings, "enable"),
             false => settings
@@ -185,14 +191,15 @@ impl Block {
             );
         }
         let mut labels = self.labels(settings);
-        match instance_label::of(exporter.agent, settings, &self.agent) {
+        match instance_label::instance_label(exporter.agent_name, settings, &self.agent_address) {
             Some(instance) => labels.set("instance", text(&instance)),
             None => report.note(
                 &what,
                 "`instance` changes, unless you add the old one to its labels",
             ),
         }
-        let (mut job_name, mut jobs) = (Exporter::job(name), Vec::new());
+        let mut job_name = Exporter::job(name);
+        let mut jobs = Vec::new();
         if index > 0 {
             labels.set("job", text(&job_name));
             job_name = format!("{job_name}/{}", index + 1);
@@ -223,11 +230,11 @@ impl Block {
         jobs
     }
 
-    /// The labels of an integration's target, but for `instance`.
+    /// The labels of an integration's target, except `instance`.
     fn labels(&self, settings: &Mapping) -> Mapping {
         let (host, more) = match self.is_next {
-            true => (self.agent.as_str(), settings.get("extra_labels")),
-            false => (HOST, self.keys.get("labels")),
+            true => (self.agent_address.as_str(), settings.get("extra_labels")),
+            false => (HOST_PLACEHOLDER, self.keys.get("labels")),
         };
         let mut labels = Mapping::default().with("agent_hostname", text(host));
         for label in more.and_then(Mapping::of).unwrap_or_default().entries() {
@@ -258,10 +265,12 @@ impl Block {
     }
 }
 
-/// Names the exporter's own settings but not their values, which may be secrets.
-fn what_to_run(exporter: &Exporter, settings: &Mapping) -> String {
-    let (program, address) = (exporter.program, exporter.address());
-    if exporter.agent == "agent" {
+/// Tells the user which standalone exporter to run. It names the exporter's settings but not their
+/// values, which may be secrets.
+fn run_instructions(exporter: &Exporter, settings: &Mapping) -> String {
+    let program = exporter.program;
+    let address = exporter.address();
+    if exporter.agent_name == "agent" {
         return format!("its job scrapes ringscrape at {address}, whose metrics have other names");
     }
     let keys = settings.entries().iter().map(|entry| entry.key.as_str());

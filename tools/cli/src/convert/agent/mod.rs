@@ -9,7 +9,7 @@ mod integrations;
 use super::report::Report;
 use super::tree::{Mapping, as_text};
 use super::{EXPAND_ENV, read_file};
-use crate::advice::Format;
+use crate::advice::ForeignFormat;
 use ringscrape_config::yaml::{Node, Value};
 use ringscrape_config::{
     has_references, is_agent_file, parse_with_references, translate_agent_file,
@@ -17,18 +17,18 @@ use ringscrape_config::{
 use std::path::Path;
 
 /// Stands for the name of the host on which the converted file runs.
-const HOST: &str = "${HOSTNAME}";
+const HOST_PLACEHOLDER: &str = "${HOSTNAME}";
 /// The default port of the agent's HTTP server, which is a part of some `instance` labels.
 const PORT_DEFAULT: &str = "12345";
 
-/// `expands_env` says that the agent ran with `-config.expand-env`, which a file with variables
-/// implies.
+/// Converts the file at `path`. `expands_env` says that the agent ran with `-config.expand-env`,
+/// which is assumed if the file has variables.
 pub(super) fn convert(
     path: &Path,
     expands_env: bool,
     report: &mut Report,
 ) -> Result<Mapping, String> {
-    if let Some(format) = Format::of(path).filter(|format| *format != Format::Agent) {
+    if let Some(format) = ForeignFormat::of(path).filter(|format| *format != ForeignFormat::Agent) {
         return Err(format.advice(path));
     }
     let shown = path.display();
@@ -52,36 +52,39 @@ pub(super) fn convert(
             .filter(|key| file.take(key).is_some())
             .map(String::from),
     );
-    let port = server(&file, report);
+    let port = convert_server(&file, report);
     if expands_env {
         // Even if no variable is left, only this flag turns `$${1}` into `${1}`.
         report.run_flag(EXPAND_ENV);
     }
     staying.extend(integrations::convert(&mut file, &port, report));
     if !staying.is_empty() {
-        report.stays("Grafana Agent", &staying.join(", "));
+        report.needs_old_agent("Grafana Agent", &staying.join(", "));
     }
-    let translated = translate_agent_file(path, &file.into_node(), HOST);
+    let translated = translate_agent_file(path, &file.into_node(), HOST_PLACEHOLDER);
     let translated = translated.map_err(|problems| format!("{problems:#}"))?;
     for phrase in &translated.not_done {
-        report.lost("setting", phrase);
+        report.not_converted("setting", phrase);
     }
-    remark(&translated.root, "", &port, report);
+    note_changed_meanings(&translated.root, "", &port, report);
     Ok(Mapping::of(&translated.root).unwrap_or_default())
 }
 
 /// Turns `server` into flags. Returns the port of the agent.
-fn server(file: &Mapping, report: &mut Report) -> String {
-    let server = file.get("server").and_then(Mapping::of).unwrap_or_default();
+fn convert_server(file: &Mapping, report: &mut Report) -> String {
+    let convert_server = file.get("server").and_then(Mapping::of).unwrap_or_default();
     for (key, flag, values) in [
         ("log_level", "--log.level", &["debug", "warn", "error"][..]),
         ("log_format", "--log.format", &["logfmt", "json"]),
     ] {
-        if let Some(value) = server.text(key).filter(|value| values.contains(value)) {
+        if let Some(value) = convert_server
+            .text(key)
+            .filter(|value| values.contains(value))
+        {
             report.run_flag(&format!("{flag}={value}"));
         }
     }
-    server
+    convert_server
         .text("http_listen_port")
         .unwrap_or(PORT_DEFAULT)
         .to_owned()
@@ -104,21 +107,22 @@ fn halve_dollars(node: &mut Node) {
         Value::Map(entries) => {
             let others = entries
                 .iter_mut()
-                .filter(|one| one.key != "external_labels");
+                .filter(|entry| entry.key != "external_labels");
             others.for_each(|entry| halve_dollars(&mut entry.node));
         }
     }
 }
 
-/// Names the values below `node` that mean something else here.
-fn remark(node: &Node, key: &str, port: &str, report: &mut Report) {
+/// Adds a note for each value below `node` that means something else to ringscrape: a target that
+/// is the agent itself, or a relative path.
+fn note_changed_meanings(node: &Node, key: &str, port: &str, report: &mut Report) {
     match &node.value {
         Value::List(items) => items
             .iter()
-            .for_each(|item| remark(item, key, port, report)),
+            .for_each(|item| note_changed_meanings(item, key, port, report)),
         Value::Map(entries) => {
             for entry in entries {
-                remark(&entry.node, &entry.key, port, report);
+                note_changed_meanings(&entry.node, &entry.key, port, report);
             }
         }
         _ => {

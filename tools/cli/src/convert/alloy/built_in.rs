@@ -6,18 +6,19 @@ use super::settings::Components;
 use super::value::{Component, Value};
 use super::variables::has_placeholder;
 use crate::convert::exporters::Exporter;
-use crate::convert::tree::{Mapping, matching, set_label, text};
+use crate::convert::tree::{Mapping, rule_matching, set_label, text};
 use ringscrape_config::yaml::Node;
 use std::collections::BTreeSet;
 
 const PREFIX: &str = "prometheus.exporter.";
-/// Holds the name of a probed target, which becomes a part of its `job`.
+/// The label that holds the name of a probed target, which becomes part of its `job` label.
 const NAME_LABEL: &str = "__meta_probe_name";
-/// The second exporter of a kind listens this far above the default port, the next ones after it.
-const PORT_STEP: usize = 10_000;
+/// The second exporter of a kind listens this far above the default port. Further ones take the
+/// ports after that.
+const EXTRA_PORT_OFFSET: usize = 10_000;
 /// The exporters whose `instance` is taken from an attribute: the attribute, and its default.
 #[rustfmt::skip]
-const INSTANCES: [(&str, &str, &str); 15] = [
+const INSTANCE_ATTRIBUTES: [(&str, &str, &str); 15] = [
     ("apache", "scrape_uri", "http://localhost/server-status?auto"),
     ("consul", "server", "http://localhost:8500"),
     ("dnsmasq", "address", "localhost:53"),
@@ -36,7 +37,7 @@ const INSTANCES: [(&str, &str, &str); 15] = [
 ];
 /// The settings of `unix` that are a flag of node_exporter with the same value.
 #[rustfmt::skip]
-const NODE_FLAGS: [(&str, &str); 15] = [
+const NODE_EXPORTER_FLAGS: [(&str, &str); 15] = [
     ("procfs_path", "path.procfs"),
     ("sysfs_path", "path.sysfs"),
     ("rootfs_path", "path.rootfs"),
@@ -58,12 +59,13 @@ pub(super) fn is_exporter(block: &Component) -> bool {
     block.name.starts_with(PREFIX)
 }
 
-/// Whether it is an exporter that makes one target of each target that it is given.
+/// Whether the component is an exporter that probes a list of targets, such as `blackbox`.
 pub(super) fn is_prober(block: &Component) -> bool {
     matches!(block.name.strip_prefix(PREFIX), Some("blackbox" | "snmp"))
 }
 
-/// Gives a prober with `target` blocks the attribute `targets`, which `pipeline` follows.
+/// Turns a prober's `target` blocks into the attribute `targets`, which the module `pipeline`
+/// follows.
 pub(super) fn list_probed_targets(block: &mut Component) {
     if !is_prober(block) {
         return;
@@ -83,7 +85,9 @@ pub(super) fn list_probed_targets(block: &mut Component) {
     let targets = Vec::from_iter(targets);
     if block.attribute("targets").is_none() || !targets.is_empty() {
         block.attributes.retain(|(name, _)| name != "targets");
-        (block.attributes).push(("targets".to_owned(), Value::List(targets)));
+        block
+            .attributes
+            .push(("targets".to_owned(), Value::List(targets)));
     }
 }
 
@@ -91,21 +95,22 @@ fn target_blocks(block: &Component) -> impl Iterator<Item = &Component> {
     block.blocks.iter().filter(|inner| inner.name == "target")
 }
 
-/// The labels of an exporter's target. `instance` may be left out if it `is_replaced` anyway.
+/// The labels of an exporter's target. `is_replaced` says that a rule overwrites `instance`, so
+/// that it may be left out.
 pub(super) fn target<'a>(
     components: &mut Components<'a>,
     block: &'a Component,
     is_replaced: bool,
 ) -> Result<Mapping, String> {
     let kind = block.name.trim_start_matches(PREFIX);
-    let exporter = Exporter::find(|one| one.alloy == kind)
+    let exporter = Exporter::find(|exporter| exporter.alloy_name == kind)
         .ok_or_else(|| format!("no standalone program is known for {}", block.id))?;
-    let address = address(components, block, &exporter);
+    let address = assign_address(components, block, &exporter);
     let mut labels = Mapping::default().with("__address__", text(&address));
     labels.set("job", text(&Exporter::job(kind)));
     let instance = match kind {
         "unix" | "windows" | "cadvisor" | "process" | "self" => {
-            Some(components.variables.of_environment("HOSTNAME")?)
+            Some(components.variables.add_environment("HOSTNAME")?)
         }
         "blackbox" | "snmp" | "statsd" | "static" => Some(block.id.clone()),
         _ => instance(block, kind),
@@ -116,7 +121,7 @@ pub(super) fn target<'a>(
         None => {
             let words = format!("{kind} {} instance", block.label);
             let origin = format!("the `instance` label that Alloy gives to {}", block.id);
-            let variable = components.variables.of_origin(&words, origin, None)?;
+            let variable = components.variables.add_external(&words, origin, None)?;
             labels.set("instance", text(&variable));
         }
     }
@@ -128,12 +133,13 @@ pub(super) fn target<'a>(
     Ok(labels)
 }
 
-/// The rules that turn a target into a probe of it.
+/// The relabelling rules that make a job scrape the exporter, with the original target as a
+/// parameter.
 pub(super) fn probe_rules<'a>(components: &mut Components<'a>, block: &'a Component) -> Vec<Node> {
-    let copy = |from: &str, to: &str| matching(from, "(.+)").with("target_label", text(to));
+    let copy = |from: &str, to: &str| rule_matching(from, "(.+)").with("target_label", text(to));
     let mut rules = vec![copy("__address__", "__param_target").into_node()];
     if target_blocks(block).next().is_none() {
-        // In a list, these settings of a probe are labels.
+        // If the targets are given as a list, these probe settings are labels of each target.
         let mut taken = vec!["module"];
         if block.name.ends_with("snmp") {
             taken.extend(["auth", "snmp_context", "walk_params"]);
@@ -153,7 +159,7 @@ pub(super) fn probe_rules<'a>(components: &mut Components<'a>, block: &'a Compon
     for entry in labels.entries() {
         let value = labels.text(&entry.key).unwrap_or_default();
         rules.push(match entry.key.as_str() {
-            "job" => matching(NAME_LABEL, "(.*)")
+            "job" => rule_matching(NAME_LABEL, "(.*)")
                 .with("target_label", text("job"))
                 .with("replacement", text(&format!("{value}/$1")))
                 .into_node(),
@@ -164,52 +170,61 @@ pub(super) fn probe_rules<'a>(components: &mut Components<'a>, block: &'a Compon
 }
 
 /// Chooses where the standalone exporter listens, and says what to run.
-fn address<'a>(
+fn assign_address<'a>(
     components: &mut Components<'a>,
     block: &'a Component,
     exporter: &Exporter,
 ) -> String {
     components.used.insert(&block.id);
-    if let Some(address) = components.exporters.get(block.id.as_str()) {
-        return address.clone();
+    if let Some(assign_address) = components.exporters.get(block.id.as_str()) {
+        return assign_address.clone();
     }
-    let mut address = exporter.address();
-    let mut port = usize::from(exporter.port) + PORT_STEP;
-    while exporter.alloy != "self" && components.exporters.values().any(|one| *one == address) {
-        address = format!("127.0.0.1:{port}");
+    let mut assign_address = exporter.address();
+    let mut port = usize::from(exporter.port) + EXTRA_PORT_OFFSET;
+    while exporter.alloy_name != "self"
+        && components
+            .exporters
+            .values()
+            .any(|exporter| *exporter == assign_address)
+    {
+        assign_address = format!("127.0.0.1:{port}");
         port += 1;
     }
-    components.exporters.insert(&block.id, address.clone());
-    let note = match exporter.alloy {
+    components
+        .exporters
+        .insert(&block.id, assign_address.clone());
+    let note = match exporter.alloy_name {
         "self" => format!(
-            "the job scrapes ringscrape at {address}; `alloy_*` and Alloy's other series end"
+            "the job scrapes ringscrape at {assign_address}; `alloy_*` and Alloy's other series end"
         ),
         "static" => format!(
             "save its `text` as FOLDER/static.prom, and run `node_exporter \
-             --web.listen-address={address} --web.disable-exporter-metrics \
+             --web.listen-address={assign_address} --web.disable-exporter-metrics \
              --collector.disable-defaults --collector.textfile \
              --collector.textfile.directory=FOLDER`"
         ),
-        _ => what_to_run(block, exporter, &address),
+        _ => run_instructions(block, exporter, &assign_address),
     };
-    let note = components.variables.written(&note, &mut BTreeSet::new());
+    let note = components
+        .variables
+        .with_references(&note, &mut BTreeSet::new());
     components.report.note(&block.place, &note);
-    address
+    assign_address
 }
 
-fn what_to_run(block: &Component, exporter: &Exporter, address: &str) -> String {
+fn run_instructions(block: &Component, exporter: &Exporter, assign_address: &str) -> String {
     let mut settings = Vec::from_iter(block.attributes.iter().map(|(k, v)| (k.clone(), Some(v))));
     for inner in &block.blocks {
         let named = |(key, value)| (format!("{}.{key}", inner.name), Some(value));
-        match exporter.alloy {
+        match exporter.alloy_name {
             "unix" => settings.extend(inner.attributes.iter().map(|(k, v)| (k, v)).map(named)),
             _ => settings.push((inner.name.clone(), None)),
         }
     }
     settings.retain(|(name, _)| name != "targets" && name != "target");
-    let mut note = format!("run {} on {address}", exporter.program);
-    if exporter.alloy == "unix" {
-        note = format!("run `node_exporter --web.listen-address={address}");
+    let mut note = format!("run {} on {assign_address}", exporter.program);
+    if exporter.alloy_name == "unix" {
+        note = format!("run `node_exporter --web.listen-address={assign_address}");
         if block.attribute("include_exporter_metrics") != Some(&Value::Bool(true)) {
             note += " --web.disable-exporter-metrics";
         }
@@ -236,7 +251,7 @@ fn node_flags(name: &str, value: &Value) -> Option<Vec<String>> {
         "enable_collectors" => (Vec::new(), "--"),
         "disable_collectors" => (Vec::new(), "--no-"),
         _ => {
-            let (_, flag) = NODE_FLAGS.iter().find(|(key, _)| *key == name)?;
+            let (_, flag) = NODE_EXPORTER_FLAGS.iter().find(|(key, _)| *key == name)?;
             let value = value.scalar().ok().filter(|text| !has_placeholder(text))?;
             return Some(vec![format!("--{flag}='{}'", value.replace('\'', r"'\''"))]);
         }
@@ -252,9 +267,12 @@ fn node_flags(name: &str, value: &Value) -> Option<Vec<String>> {
     Some(flags)
 }
 
-/// The `instance` that Alloy takes from an attribute. It never has the credentials in that.
+/// The `instance` label that Alloy derives from an attribute. It never includes credentials from
+/// that attribute.
 fn instance(block: &Component, kind: &str) -> Option<String> {
-    let (_, name, default) = INSTANCES.iter().find(|(known, ..)| *known == kind)?;
+    let (_, name, default) = INSTANCE_ATTRIBUTES
+        .iter()
+        .find(|(known, ..)| *known == kind)?;
     let source = match block.attribute(name) {
         None => (*default).to_owned(),
         Some(Value::List(items)) if items.len() == 1 => items[0].scalar().ok()?,
@@ -275,8 +293,8 @@ fn instance(block: &Component, kind: &str) -> Option<String> {
     Some(instance).filter(|instance| !instance.is_empty())
 }
 
-/// The parts of a URL. A variable in the place of the host might hold credentials too, unless
-/// those stand before it.
+/// Splits a URL into host and path. A variable in the place of the host might hold credentials too,
+/// unless the URL has explicit credentials before it.
 fn host_and_path(url: &str) -> Option<(&str, &str)> {
     let (_, rest) = url.split_once("://")?;
     let (rest, query) = rest.split_once('?').unwrap_or((rest, ""));
@@ -284,7 +302,8 @@ fn host_and_path(url: &str) -> Option<(&str, &str)> {
         // It is not clear where a password ends.
         return None;
     }
-    let (has_user, rest) = (rest.contains('@'), rest.rsplit('@').next()?);
+    let has_user = rest.contains('@');
+    let rest = rest.rsplit('@').next()?;
     let (host, path) = rest.split_once('/').unwrap_or((rest, ""));
     (has_user || !has_placeholder(host)).then_some((host, path))
 }
@@ -292,16 +311,17 @@ fn host_and_path(url: &str) -> Option<(&str, &str)> {
 /// Reads `user:password@network(address)/database?parameters`.
 fn mysql_instance(source: &str) -> Option<String> {
     let (server, database) = source.rsplit_once('/')?;
-    let (server, database) = (server.rsplit('@').next()?, database.split('?').next()?);
-    let (network, address) = match server {
+    let server = server.rsplit('@').next()?;
+    let database = database.split('?').next()?;
+    let (network, assign_address) = match server {
         "" | "tcp" => ("tcp", "127.0.0.1:3306"),
         _ => server.strip_suffix(')')?.split_once('(')?,
     };
     let network = if network.is_empty() { "tcp" } else { network };
-    let lacks_port = network == "tcp" && !address.contains(':');
-    if has_placeholder(network) || (lacks_port && has_placeholder(address)) {
+    let lacks_port = network == "tcp" && !assign_address.contains(':');
+    if has_placeholder(network) || (lacks_port && has_placeholder(assign_address)) {
         return None;
     }
     let port = if lacks_port { ":3306" } else { "" };
-    Some(format!("{network}({address}{port})/{database}"))
+    Some(format!("{network}({assign_address}{port})/{database}"))
 }

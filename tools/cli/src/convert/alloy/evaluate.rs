@@ -9,11 +9,12 @@ use std::path::{Path, PathBuf};
 
 /// Bounds the recursion where arguments and exports refer to each other.
 const DEPTH_MAX: usize = 200;
-/// Bounds the time and memory of all evaluation. A step costs `STEP_BYTES` and the text it makes.
+/// Bounds the time and memory of the whole evaluation. Each step is charged `STEP_BYTES` plus the
+/// size of the text that it produces.
 const BYTES_MAX: usize = 256 << 20;
 const STEP_BYTES: usize = 64;
 /// The blocks that define modules. Nothing is left of them once the modules are expanded.
-const OF_MODULES: [&str; 3] = ["declare", "argument", "export"];
+const MODULE_BLOCKS: [&str; 3] = ["declare", "argument", "export"];
 
 /// Reads a configuration, and returns its components with those of all modules that it uses.
 pub(super) fn components(
@@ -21,7 +22,7 @@ pub(super) fn components(
     repositories: &[PathBuf],
 ) -> Result<(Vec<Component>, Variables), String> {
     let importer = Importer {
-        constant,
+        evaluate_constant: constant,
         repositories,
     };
     let scopes = modules::scopes(paths, importer)?;
@@ -29,7 +30,9 @@ pub(super) fn components(
     let mut components = Vec::new();
     for (index, scope) in scopes.iter().enumerate() {
         for block in scope.blocks() {
-            if OF_MODULES.contains(&block.name.as_str()) || scope.used.contains_key(&block.id) {
+            if MODULE_BLOCKS.contains(&block.name.as_str())
+                || scope.child_scopes.contains_key(&block.id)
+            {
                 continue;
             }
             components.push(evaluator.component(block, index));
@@ -49,7 +52,10 @@ fn constant(block: &Block, name: &str, folder: &Path) -> Option<String> {
     let text = evaluator.value(block.attribute(name)?, 0).scalar().ok()?;
     // The text of a module would end up in the new file, with the values of its variables.
     let is_safe = name != "content" || !has_placeholder(&text);
-    evaluator.variables.current(&text).filter(|_| is_safe)
+    evaluator
+        .variables
+        .with_current_values(&text)
+        .filter(|_| is_safe)
 }
 
 struct Evaluator<'a> {
@@ -79,7 +85,9 @@ impl<'a> Evaluator<'a> {
         };
         self.bytes += STEP_BYTES + component.id.len() + component.place.len();
         for (name, expression) in &block.attributes {
-            (component.attributes).push((name.clone(), self.value(expression, scope)));
+            component
+                .attributes
+                .push((name.clone(), self.value(expression, scope)));
         }
         for inner in &block.blocks {
             component.blocks.push(self.component(inner, scope));
@@ -102,7 +110,11 @@ impl<'a> Evaluator<'a> {
     }
 
     fn values(&mut self, expressions: &[Expression], scope: usize) -> Vec<Value> {
-        Vec::from_iter(expressions.iter().map(|one| self.value(one, scope)))
+        Vec::from_iter(
+            expressions
+                .iter()
+                .map(|expression| self.value(expression, scope)),
+        )
     }
 
     fn evaluate(&mut self, expression: &Expression, scope: usize) -> Result<Value, String> {
@@ -118,9 +130,9 @@ impl<'a> Evaluator<'a> {
             }),
             Expression::List(items) => Ok(Value::List(self.values(items, scope))),
             Expression::Object(fields) => {
-                let fields = fields.iter().map(|(key, one)| {
+                let fields = fields.iter().map(|(key, expression)| {
                     self.bytes += key.len();
-                    (key.clone(), self.value(one, scope))
+                    (key.clone(), self.value(expression, scope))
                 });
                 Ok(Value::Object(fields.collect()))
             }
@@ -129,7 +141,7 @@ impl<'a> Evaluator<'a> {
                 functions::call(name, arguments, &mut self.variables)
             }
             Expression::Operation(operands, operators) => {
-                functions::operate(self.values(operands, scope), operators)
+                functions::apply_operators(self.values(operands, scope), operators)
             }
             Expression::Negation(sign, operand) => match (*sign, self.value(operand, scope)) {
                 ("-", Value::Number(number)) => Ok(Value::Number(-number)),
@@ -137,7 +149,8 @@ impl<'a> Evaluator<'a> {
                 _ => Err(format!("the operand of `{sign}` is not known")),
             },
             Expression::Access(value, keys) => {
-                let (value, keys) = (self.value(value, scope), self.values(keys, scope));
+                let value = self.value(value, scope);
+                let keys = self.values(keys, scope);
                 self.access(value, keys)
             }
             Expression::Reference(name) => {
@@ -151,23 +164,25 @@ impl<'a> Evaluator<'a> {
 
     fn access(&mut self, value: Value, keys: Vec<Value>) -> Result<Value, String> {
         let variables = &mut self.variables;
-        (keys.iter()).try_fold(value, |value, key| functions::index(value, key, variables))
+        keys.iter()
+            .try_fold(value, |value, key| functions::index(value, key, variables))
     }
 
-    /// The value that the first parts of a dotted name stand for, and how many parts these are.
+    /// Resolves the leading parts of a dotted name. Returns their value and how many parts were
+    /// used.
     fn reference(&mut self, parts: &[&str], index: usize) -> Result<(Value, usize), String> {
         let scope = &self.scopes[index];
         let text = |text: &str, used| Ok((Value::Text(text.to_owned()), used));
         match parts {
             ["constants", "hostname"] => {
-                return text(&self.variables.of_environment("HOSTNAME")?, 2);
+                return text(&self.variables.add_environment("HOSTNAME")?, 2);
             }
             ["constants", "os"] => return text("linux", 2),
             ["constants", "arch"] => return text(go_architecture(), 2),
             ["module_path"] => return text(&scope.folder().to_string_lossy(), 1),
             _ => {}
         }
-        // No name of a component has more than four parts, and its label follows.
+        // A component's name has at most four parts, followed by its label.
         let mut lengths = 1..parts.len().min(6);
         let found =
             lengths.find_map(|length| Some((scope.block(&parts[..length].join("."))?, length)));
@@ -175,7 +190,7 @@ impl<'a> Evaluator<'a> {
             found.ok_or_else(|| format!("{} is not in these files", parts.join(".")))?;
         let export = parts[length];
         let value = if block.name == "argument" {
-            let user = scope.user.as_ref();
+            let user = scope.caller.as_ref();
             let given =
                 user.and_then(|(outer, user)| Some((user.attribute(&block.label)?, *outer)));
             match given.or(block.attribute("default").map(|default| (default, index))) {
@@ -183,21 +198,27 @@ impl<'a> Evaluator<'a> {
                 None if user.is_some() => Value::Null,
                 None => return Err("the file is a module: convert the one that uses it".to_owned()),
             }
-        } else if let Some(&inner) = scope.used.get(&block.id) {
+        } else if let Some(&inner) = scope.child_scopes.get(&block.id) {
             let exported = self.scopes[inner].block(&format!("export.{export}"));
             let expression = exported.and_then(|exported| exported.attribute("value"));
             let missing = || format!("{} exports no `{export}`", block.id);
             self.value(expression.ok_or_else(missing)?, inner)
         } else if block.name == "local.file" || block.name.starts_with("remote.") {
-            Value::Text(self.fetched(block, export, index)?)
+            Value::Text(self.external_variable(block, export, index)?)
         } else {
             Value::Export(format!("{}{}", scope.prefix, block.id))
         };
         Ok((value, length + 1))
     }
 
-    /// The variable for what Alloy reads from a file or a store of secrets.
-    fn fetched(&mut self, block: &Block, export: &str, scope: usize) -> Result<String, String> {
+    /// Creates the variable that stands for a value which Alloy reads from a file or a secret
+    /// store.
+    fn external_variable(
+        &mut self,
+        block: &Block,
+        export: &str,
+        scope: usize,
+    ) -> Result<String, String> {
         let mut text = |name| self.value(block.attribute(name)?, scope).scalar().ok();
         let file = text("filename").filter(|_| block.name == "local.file");
         let object = text("namespace").zip(text("name"));
@@ -211,7 +232,7 @@ impl<'a> Evaluator<'a> {
             }
             _ => format!("the {export} of {}{}", self.scopes[scope].prefix, block.id),
         };
-        self.variables.of_origin(&block.label, origin, file)
+        self.variables.add_external(&block.label, origin, file)
     }
 }
 

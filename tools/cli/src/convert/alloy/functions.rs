@@ -14,10 +14,10 @@ const PRECEDENCE: [&[&str]; 6] = [
     &["&&"],
     &["||"],
 ];
-/// The longest text, or list of parts, that one function makes.
+/// The maximum size of the text or list that one function returns.
 const RESULT_BYTES_MAX: usize = 1 << 20;
 
-pub(super) fn operate(mut values: Vec<Value>, operators: &[&str]) -> Result<Value, String> {
+pub(super) fn apply_operators(mut values: Vec<Value>, operators: &[&str]) -> Result<Value, String> {
     let mut operators = operators.to_vec();
     for level in PRECEDENCE {
         let mut rights = std::mem::take(&mut values).into_iter();
@@ -69,11 +69,13 @@ pub(super) fn index(value: Value, key: &Value, variables: &mut Variables) -> Res
             let found = fields.into_iter().find(|(key, _)| *key == name);
             Ok(found.map_or(Value::Null, |(_, value)| value))
         }
-        (Value::List(items), _) => (name.parse().ok())
+        (Value::List(items), _) => name
+            .parse()
+            .ok()
             .and_then(|index| items.into_iter().nth(index))
             .ok_or_else(|| format!("the list has no item {name}")),
         (Value::Export(id), Value::Number(0.0)) if has_one_target(&id) => Ok(Value::Export(id)),
-        (Value::Text(text), _) => part_of(&text, &name, variables),
+        (Value::Text(text), _) => field_variable(&text, &name, variables),
         (other, _) => other.scalar().and(Err("it has no fields".to_owned())),
     }
 }
@@ -85,15 +87,17 @@ fn has_one_target(id: &str) -> bool {
 }
 
 /// The variable for a part of a secret or document that is only known at run time.
-fn part_of(whole: &str, key: &str, variables: &mut Variables) -> Result<Value, String> {
-    let whole = variables.alone(whole).ok_or("a string has no fields")?;
+fn field_variable(whole: &str, key: &str, variables: &mut Variables) -> Result<Value, String> {
+    let whole = variables
+        .as_single_variable(whole)
+        .ok_or("a string has no fields")?;
     let origin = whole.origin.clone();
     let origin = origin.unwrap_or_else(|| format!("the value of {}", whole.name));
-    let (words, origin) = (
-        format!("{} {key}", whole.name),
-        format!("`{key}` of {origin}"),
-    );
-    variables.of_origin(&words, origin, None).map(Value::Text)
+    let words = format!("{} {key}", whole.name);
+    let origin = format!("`{key}` of {origin}");
+    variables
+        .add_external(&words, origin, None)
+        .map(Value::Text)
 }
 
 pub(super) fn call(
@@ -106,25 +110,31 @@ pub(super) fn call(
     match (function, &arguments[..]) {
         ("coalesce", _) => coalesce(arguments, variables),
         ("concat", _) => {
-            // Targets that a component exports stay one item.
+            // The targets that a component exports are not known yet, so they stay one item.
             let items = arguments.into_iter().flat_map(|argument| match argument {
                 Value::List(items) => items,
                 other => vec![other],
             });
             Ok(Value::List(items.collect()))
         }
-        ("env", [name]) => variables.of_environment(&name.scalar()?).map(Value::Text),
+        ("env", [name]) => variables.add_environment(&name.scalar()?).map(Value::Text),
         ("nonsensitive", [_]) => Ok(arguments.remove(0)),
         (
             "trim_space" | "from_json" | "json_decode" | "from_yaml" | "yaml_decode",
             [Value::Text(text)],
-        ) if variables.alone(text).is_some() => Ok(arguments.remove(0)),
-        ("json_path", [Value::Text(text), path]) if variables.alone(text).is_some() => Ok(
-            Value::List(vec![part_of(text, &path.scalar()?, variables)?]),
-        ),
+        ) if variables.as_single_variable(text).is_some() => Ok(arguments.remove(0)),
+        ("json_path", [Value::Text(text), path])
+            if variables.as_single_variable(text).is_some() =>
+        {
+            Ok(Value::List(vec![field_variable(
+                text,
+                &path.scalar()?,
+                variables,
+            )?]))
+        }
         ("join", [Value::List(items), separator]) => {
             let separator = separator.scalar()?;
-            fits(items.len(), separator.len())?;
+            check_result_size(items.len(), separator.len())?;
             Ok(Value::Text(scalars(items)?.join(&separator)))
         }
         ("format", [template, values @ ..]) => format(&template.scalar()?, scalars(values)?),
@@ -138,7 +148,7 @@ pub(super) fn call(
             if texts.iter().any(|text| has_placeholder(text)) {
                 return Err(format!("{name}() of a variable is only known at run time"));
             }
-            of_texts(function, &texts)?.ok_or_else(unknown)
+            call_on_strings(function, &texts)?.ok_or_else(unknown)
         }
     }
 }
@@ -147,13 +157,14 @@ fn scalars(values: &[Value]) -> Result<Vec<String>, String> {
     values.iter().map(Value::scalar).collect()
 }
 
-fn fits(count: usize, bytes: usize) -> Result<(), String> {
+fn check_result_size(count: usize, bytes: usize) -> Result<(), String> {
     let is_small = count.saturating_mul(bytes) <= RESULT_BYTES_MAX;
     Ok(is_small.then_some(()).ok_or("a result exceeds 1 MiB")?)
 }
 
-/// A function whose arguments are all known texts, or `None` if `function` is not one.
-fn of_texts(function: &str, texts: &[String]) -> Result<Option<Value>, String> {
+/// Calls a function whose arguments are all known strings. Returns `None` if `function` is not such
+/// a function.
+fn call_on_strings(function: &str, texts: &[String]) -> Result<Option<Value>, String> {
     let text = |text: &str| Value::Text(text.to_owned());
     Ok(Some(match (function, texts) {
         ("to_lower", [one]) => text(&one.to_lowercase()),
@@ -163,21 +174,21 @@ fn of_texts(function: &str, texts: &[String]) -> Result<Option<Value>, String> {
         ("trim_prefix", [one, prefix]) => text(one.strip_prefix(prefix).unwrap_or(one)),
         ("trim_suffix", [one, suffix]) => text(one.strip_suffix(suffix).unwrap_or(one)),
         ("replace", [one, from, to]) => {
-            fits(one.matches(from).count(), to.len())?;
+            check_result_size(one.matches(from).count(), to.len())?;
             text(&one.replace(from, to))
         }
         ("split", [one, separator]) if !separator.is_empty() => {
-            fits(one.matches(separator).count(), size_of::<Value>())?;
+            check_result_size(one.matches(separator).count(), size_of::<Value>())?;
             Value::List(one.split(separator).map(text).collect())
         }
         ("from_json" | "json_decode", [one]) => {
-            of_json(serde_json::from_str(one).or(Err("its argument is not JSON"))?)
+            from_json(serde_json::from_str(one).or(Err("its argument is not JSON"))?)
         }
         _ => return Ok(None),
     }))
 }
 
-fn of_json(json: serde_json::Value) -> Value {
+fn from_json(json: serde_json::Value) -> Value {
     use serde_json::Value as Json;
     match json {
         Json::Null => Value::Null,
@@ -187,14 +198,15 @@ fn of_json(json: serde_json::Value) -> Value {
             Value::Unknown("it has a private-use character".to_owned())
         }
         Json::String(text) => Value::Text(text),
-        Json::Array(items) => Value::List(items.into_iter().map(of_json).collect()),
+        Json::Array(items) => Value::List(items.into_iter().map(from_json).collect()),
         Json::Object(fields) => Value::Object(Vec::from_iter(
-            fields.into_iter().map(|(k, v)| (k, of_json(v))),
+            fields.into_iter().map(|(k, v)| (k, from_json(v))),
         )),
     }
 }
 
-/// The first value that is not empty. What follows a variable becomes its default.
+/// The first value that is not empty. If that is a variable, the values after it become its
+/// default.
 fn coalesce(mut values: Vec<Value>, variables: &mut Variables) -> Result<Value, String> {
     let mut result = values.pop().unwrap_or(Value::Null);
     for value in values.into_iter().rev().filter(|value| !value.is_zero()) {
@@ -209,11 +221,12 @@ fn coalesce(mut values: Vec<Value>, variables: &mut Variables) -> Result<Value, 
     Ok(result)
 }
 
-/// `text`, or `other` where that turns out to be empty.
+/// Returns `text`, with `other` as the fallback if it is empty, now or at run time.
 fn or_else(text: &str, other: &Value, variables: &mut Variables) -> Result<String, String> {
-    if let Some(variable) = variables.alone(text).cloned() {
+    if let Some(variable) = variables.as_single_variable(text).cloned() {
         let default = or_else(&variable.default, other, variables)?;
-        // A file that may be empty cannot be named in place of its content.
+        // With a default, the variable cannot be replaced by the path of its file, because an empty
+        // file would not fall back to the default.
         let file = variable.file.clone().filter(|_| default.is_empty());
         return variables.add(Variable {
             default,
@@ -232,7 +245,9 @@ fn or_else(text: &str, other: &Value, variables: &mut Variables) -> Result<Strin
 
 /// Go's `Sprintf`, with the verbs that print a value as it is.
 fn format(template: &str, values: Vec<String>) -> Result<Value, String> {
-    let (mut text, mut values, mut rest) = (String::new(), values.into_iter(), template.chars());
+    let mut text = String::new();
+    let mut values = values.into_iter();
+    let mut rest = template.chars();
     while let Some(c) = rest.next() {
         match (c, rest.clone().next()) {
             ('%', Some('%')) => text.push('%'),

@@ -1,10 +1,12 @@
 //! Restricts an endpoint's relabelling rules to the series of some scrape components.
+//!
+//! Each series carries the *routing label*, whose value, its *mark*, names its scrape component.
 
-use crate::convert::tree::{Mapping, as_text, matching, set_label, text};
+use crate::convert::tree::{Mapping, as_text, rule_matching, set_label, text};
 use regex_automata::meta::Regex;
 use ringscrape_config::yaml::Node;
 
-/// Names the scrape component of a series. It is never sent.
+/// The routing label, which names the scrape component of a series. It is never sent.
 pub(crate) const ROUTE_LABEL: &str = "_scrape_component";
 /// Set on the series that a `keep` rule matches.
 const KEPT_LABEL: &str = "__tmp_kept";
@@ -14,14 +16,14 @@ fn any_of(marks: &[&str]) -> String {
 }
 
 /// The rule that keeps only the series with one of `marks`.
-pub(crate) fn select(marks: &[&str]) -> Node {
-    let rule = matching(ROUTE_LABEL, &any_of(marks));
+pub(crate) fn keep_rule(marks: &[&str]) -> Node {
+    let rule = rule_matching(ROUTE_LABEL, &any_of(marks));
     rule.with("action", text("keep")).into_node()
 }
 
-/// Rewrites `rule` to leave the routing label alone, and all series but those with a mark in
-/// `only`.
-pub(super) fn guarded(rule: &Node, only: Option<&[&str]>) -> Result<Vec<Node>, String> {
+/// Rewrites `rule` so that it does not touch the routing label and, if `only` is given, applies
+/// only to series with one of those marks.
+pub(super) fn restrict_rule(rule: &Node, only: Option<&[&str]>) -> Result<Vec<Node>, String> {
     let mut rule = Mapping::of(rule).unwrap_or_default();
     let action = rule.text("action").unwrap_or("replace").to_lowercase();
     let regex = rule.text("regex").unwrap_or("(.*)").to_owned();
@@ -42,12 +44,12 @@ pub(super) fn guarded(rule: &Node, only: Option<&[&str]>) -> Result<Vec<Node>, S
     };
     let when = |more: &str| Mapping::default().with("if", text(&format!("{{{guard}{more}}}")));
     let drop_when = |more: &str| when(more).with("action", text("drop")).into_node();
-    let mut guarded = when("");
+    let mut restrict_rule = when("");
     for entry in rule.entries() {
-        guarded.set(&entry.key, entry.node.clone());
+        restrict_rule.set(&entry.key, entry.node.clone());
     }
     if action != "keep" {
-        return Ok(vec![guarded.into_node()]);
+        return Ok(vec![restrict_rule.into_node()]);
     }
     // `keep` would also drop the series that `if` does not match.
     let sources = rule.list("source_labels");
@@ -61,9 +63,9 @@ pub(super) fn guarded(rule: &Node, only: Option<&[&str]>) -> Result<Vec<Node>, S
     {
         return Ok(vec![drop_when(&format!(",__name__!~{}", quoted(&regex)))]);
     }
-    guarded.take("action");
+    restrict_rule.take("action");
     Ok(vec![
-        set_label(guarded, KEPT_LABEL, "true"),
+        set_label(restrict_rule, KEPT_LABEL, "true"),
         drop_when(&format!(",{KEPT_LABEL}=\"\"")),
         set_label(Mapping::default(), KEPT_LABEL, ""),
     ])

@@ -7,7 +7,7 @@ use super::built_in;
 use super::pipeline::{self, Chain};
 use super::settings::Components;
 use super::value::{Component, Value};
-use crate::convert::tree::{Mapping, as_text, list, matching, set_label, text};
+use crate::convert::tree::{Mapping, as_text, list, rule_matching, set_label, text};
 use ringscrape_config::yaml::Node;
 use std::collections::BTreeSet;
 
@@ -44,7 +44,9 @@ pub(super) fn convert<'a>(
     let mut groups: Vec<(Chain, Mapping)> = Vec::new();
     let sources = pipeline::sources(components, scrape)?;
     if sources.is_empty() {
-        (components.report).not_needed(&format!("{}, which has no targets", scrape.place));
+        components
+            .report
+            .not_needed(&format!("{}, which has no targets", scrape.place));
     }
     for (value, chain) in sources {
         match source(components, value, &chain) {
@@ -54,13 +56,14 @@ pub(super) fn convert<'a>(
             },
             Err(reason) => components
                 .report
-                .lost(&format!("{}: `targets`", scrape.place), &reason),
+                .not_converted(&format!("{}: `targets`", scrape.place), &reason),
         }
     }
     let label = template.text("job_name").unwrap_or(&scrape.id);
     let mut jobs = Vec::new();
     for (chain, mut job) in groups {
-        let (mut name, mut number) = (label.to_owned(), 1);
+        let mut name = label.to_owned();
+        let mut number = 1;
         while !names.insert(name.clone()) {
             number += 1;
             name = format!("{label}/{number}");
@@ -87,7 +90,7 @@ fn source<'a>(
 ) -> Result<(String, Node), String> {
     let mut labels = match (value, components.referenced(value)) {
         (_, Some(exporter)) if built_in::is_exporter(exporter) => {
-            built_in::target(components, exporter, chain.sets("instance"))?
+            built_in::target(components, exporter, chain.sets_label("instance"))?
         }
         (_, Some(other)) => return discovery(components, other),
         (Value::Object(_), _) => Mapping::of(&value.to_node()?).unwrap_or_default(),
@@ -96,7 +99,12 @@ fn source<'a>(
     };
     let address = labels.take("__address__");
     // Targets of a probe may have `address` instead.
-    let address = address.or_else(|| labels.get("address").filter(|_| chain.probes()).cloned());
+    let address = address.or_else(|| {
+        labels
+            .get("address")
+            .filter(|_| chain.has_prober())
+            .cloned()
+    });
     let address = address.ok_or("a target has no `__address__`")?;
     let mut group = Mapping::default().with("targets", list(vec![address]));
     if !labels.entries().is_empty() {
@@ -139,7 +147,8 @@ fn discovery<'a>(
 /// relabelling if it is still empty. Where the results can differ, this adds relabelling rules that
 /// reproduce Alloy's.
 fn defer_default(rules: &mut Vec<Node>, label: &str, preset: &str, wanted: &str) {
-    let (mut must_clear, mut may_be_empty) = (preset != wanted, false);
+    let mut must_clear = preset != wanted;
+    let mut may_be_empty = false;
     for rule in rules.iter().filter_map(Mapping::of) {
         must_clear |= rule
             .list("source_labels")
@@ -151,10 +160,14 @@ fn defer_default(rules: &mut Vec<Node>, label: &str, preset: &str, wanted: &str)
     if must_clear {
         rules.insert(
             0,
-            set_label(matching(label, &regex_syntax::escape(preset)), label, ""),
+            set_label(
+                rule_matching(label, &regex_syntax::escape(preset)),
+                label,
+                "",
+            ),
         );
     }
     if must_clear || may_be_empty {
-        rules.push(set_label(matching(label, ""), label, wanted));
+        rules.push(set_label(rule_matching(label, ""), label, wanted));
     }
 }

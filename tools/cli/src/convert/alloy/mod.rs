@@ -19,7 +19,7 @@ mod variables;
 use super::report::Report;
 use super::tree::{Mapping, text};
 use monitors::Monitors;
-use routing::{Route, Sender};
+use routing::{Route, SeriesSource};
 use settings::Components;
 use std::collections::BTreeSet;
 use std::path::PathBuf;
@@ -36,7 +36,7 @@ pub(super) fn convert(
     let mut senders = scrapes(components)?;
     let monitors = monitors(components)?;
     convert_clustering(&mut senders, monitors.as_ref(), components.report);
-    senders.extend(monitors.as_ref().map(|monitors| Sender {
+    senders.extend(monitors.as_ref().map(|monitors| SeriesSource {
         mark: "",
         jobs: Vec::new(),
         routes: monitors.routes.clone(),
@@ -47,7 +47,8 @@ pub(super) fn convert(
     if let Some(monitors) = monitors {
         monitors.write(&mut config, components);
     }
-    let (has_rest, nothing) = (remaining::report(components), "nothing is scraped and sent");
+    let has_rest = remaining::report(components);
+    let nothing = "nothing is scraped and sent";
     match (has_jobs, has_rest) {
         (true, _) => components.report.note(
             "Alloy before 1.11",
@@ -55,19 +56,26 @@ pub(super) fn convert(
              `instance_default_port` in `global`; `ringscrape diff FILE` shows what changes",
         ),
         (false, true) => components.report.note("scrape_configs", nothing),
-        (false, false) => components.report.lost("scrape_configs", nothing),
+        (false, false) => components.report.not_converted("scrape_configs", nothing),
     }
     let mut config = config.into_node();
-    (components.variables).write_into(&mut config, components.report);
+    components
+        .variables
+        .write_into(&mut config, components.report);
     Ok(Mapping::of(&config).unwrap_or_default())
 }
 
-fn scrapes<'a>(components: &mut Components<'a>) -> Result<Vec<Sender<'a>>, String> {
-    let (mut senders, mut job_names) = (Vec::new(), BTreeSet::new());
-    for block in (components.all.iter()).filter(|block| block.name == "prometheus.scrape") {
+fn scrapes<'a>(components: &mut Components<'a>) -> Result<Vec<SeriesSource<'a>>, String> {
+    let mut senders = Vec::new();
+    let mut job_names = BTreeSet::new();
+    for block in components
+        .all
+        .iter()
+        .filter(|block| block.name == "prometheus.scrape")
+    {
         let routes = routes(components, block)?;
         if !routes.is_empty() {
-            senders.push(Sender {
+            senders.push(SeriesSource {
                 mark: &block.id,
                 jobs: jobs::convert(components, block, &mut job_names)?,
                 routes,
@@ -80,7 +88,11 @@ fn scrapes<'a>(components: &mut Components<'a>) -> Result<Vec<Sender<'a>>, Strin
 
 fn monitors<'a>(components: &mut Components<'a>) -> Result<Option<Monitors<'a>>, String> {
     let mut merged: Option<Monitors> = None;
-    for block in (components.all.iter()).filter(|block| monitors::kind(block).is_some()) {
+    for block in components
+        .all
+        .iter()
+        .filter(|block| monitors::kind(block).is_some())
+    {
         let routes = routes(components, block)?;
         if routes.is_empty() {
             continue;
@@ -90,7 +102,7 @@ fn monitors<'a>(components: &mut Components<'a>) -> Result<Option<Monitors<'a>>,
             None => merged = Some(own),
             Some(merged) => {
                 if let Err(reason) = merged.merge(own) {
-                    components.report.lost(&block.place, &reason);
+                    components.report.not_converted(&block.place, &reason);
                 }
             }
         }
@@ -98,10 +110,11 @@ fn monitors<'a>(components: &mut Components<'a>) -> Result<Option<Monitors<'a>>,
     Ok(merged)
 }
 
-/// Pushed series cannot get the routing label, so they all take one way, which monitors take too.
+/// Converts the `prometheus.receive_http` components. Pushed series cannot get the routing label,
+/// so all pushes and monitors must be forwarded along the same routes.
 fn add_pushes<'a>(
     components: &mut Components<'a>,
-    senders: &mut Vec<Sender<'a>>,
+    senders: &mut Vec<SeriesSource<'a>>,
 ) -> Result<(), String> {
     let is_receiver = |block: &&Component| {
         block.name == "prometheus.receive_http" && block.attribute("forward_to").is_some()
@@ -113,11 +126,11 @@ fn add_pushes<'a>(
             _ if routes.is_empty() => continue,
             Some(other) if other.routes.iter().map(way).ne(routes.iter().map(way)) => {
                 let reason = "all pushes and monitors must be forwarded in the same way";
-                components.report.lost(&block.place, reason);
+                components.report.not_converted(&block.place, reason);
                 continue;
             }
             Some(_) => {}
-            None => senders.push(Sender {
+            None => senders.push(SeriesSource {
                 mark: "",
                 jobs: Vec::new(),
                 routes,
@@ -134,19 +147,23 @@ fn add_pushes<'a>(
     Ok(())
 }
 
-/// The ways from a component that scrapes or receives to remote write or OTLP. Reports all others.
+/// The routes from a component that scrapes or receives to remote-write or OTLP components. Any
+/// other destination is reported.
 fn routes<'a>(
     components: &mut Components<'a>,
     block: &'a Component,
 ) -> Result<Vec<Route<'a>>, String> {
     components.used.insert(&block.id);
-    let (mut routes, receivers) = (Vec::new(), pipeline::receivers(components, block)?);
+    let mut routes = Vec::new();
+    let receivers = pipeline::receivers(components, block)?;
     if receivers.is_empty() {
-        (components.report).not_needed(&format!("{}, which forwards nowhere", block.place));
+        components
+            .report
+            .not_needed(&format!("{}, which forwards nowhere", block.place));
     }
     for (receiver, chain) in receivers {
         let reason = match components.referenced(receiver) {
-            Some(writer) if routing::is_writer(writer) => {
+            Some(writer) if routing::is_remote_writer(writer) => {
                 routes.push((writer, chain));
                 continue;
             }
@@ -161,16 +178,23 @@ fn routes<'a>(
             }
             Some(other) if other.name == "prometheus.echo" => continue,
             Some(other) => format!("only Alloy can forward to {}", other.id),
-            None => (receiver.scalar().err()).unwrap_or_else(|| "a receiver is a text".to_owned()),
+            None => receiver
+                .scalar()
+                .err()
+                .unwrap_or_else(|| "a receiver is a text".to_owned()),
         };
-        components.report.lost(&block.place, &reason);
+        components.report.not_converted(&block.place, &reason);
     }
     Ok(routes)
 }
 
 /// Alloy distributes a job over the cluster only if the job opts in. In ringscrape that is the
 /// default, so the other jobs must opt out.
-fn convert_clustering(senders: &mut [Sender], monitors: Option<&Monitors>, report: &mut Report) {
+fn convert_clustering(
+    senders: &mut [SeriesSource],
+    monitors: Option<&Monitors>,
+    report: &mut Report,
+) {
     let is_shared = |job: &Mapping| {
         let clustering = job.get("clustering").and_then(Mapping::of);
         clustering.is_some_and(|clustering| clustering.text("enabled") == Some("true"))

@@ -8,43 +8,43 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 use std::rc::Rc;
 
-/// Bounds modules that use or import themselves.
+/// Bounds the nesting of modules, which may use or import themselves.
 const DEPTH_MAX: usize = 20;
 const SCOPES_MAX: usize = 10_000;
 
 /// Blocks that were written together: the top level, an imported module, or a `declare`.
-pub(super) struct Body {
+pub(super) struct ModuleBody {
     blocks: Vec<Rc<Block>>,
     /// The value of `module_path`.
     folder: PathBuf,
     /// Where to look for the modules that this body does not declare or import itself.
-    outer: Option<Rc<Body>>,
+    outer: Option<Rc<ModuleBody>>,
 }
 
 /// The top level, or one use of a module.
 pub(super) struct Scope {
-    body: Rc<Body>,
+    body: Rc<ModuleBody>,
     by_id: BTreeMap<String, Rc<Block>>,
-    /// What the IDs of its components begin with.
+    /// The prefix of the IDs of this scope's components.
     pub(super) prefix: String,
     /// The index of the scope that uses the module, and the block with the arguments.
-    pub(super) user: Option<(usize, Rc<Block>)>,
+    pub(super) caller: Option<(usize, Rc<Block>)>,
     /// The scopes of the modules that this one uses, by the ID of the using block.
-    pub(super) used: BTreeMap<String, usize>,
+    pub(super) child_scopes: BTreeMap<String, usize>,
 }
 
-/// What it takes to follow an `import` block.
+/// What is needed to resolve an `import` block.
 #[derive(Clone, Copy)]
 pub(super) struct Importer<'a> {
     /// Evaluates the attribute with this name, given the folder of its file.
-    pub(super) constant: fn(&Block, &str, &Path) -> Option<String>,
+    pub(super) evaluate_constant: fn(&Block, &str, &Path) -> Option<String>,
     /// The user's clones of the repositories of `import.git`.
     pub(super) repositories: &'a [PathBuf],
 }
 
 impl Scope {
     fn new(
-        body: Rc<Body>,
+        body: Rc<ModuleBody>,
         prefix: String,
         user: Option<(usize, Rc<Block>)>,
     ) -> Result<Self, String> {
@@ -58,19 +58,19 @@ impl Scope {
             body,
             by_id,
             prefix,
-            user,
-            used: BTreeMap::new(),
+            caller: user,
+            child_scopes: BTreeMap::new(),
         })
     }
 
     /// A scope without blocks.
     pub(super) fn empty(folder: &Path) -> Self {
         Self {
-            body: Body::new(Vec::new(), folder, None),
+            body: ModuleBody::new(Vec::new(), folder, None),
             by_id: BTreeMap::new(),
             prefix: String::new(),
-            user: None,
-            used: BTreeMap::new(),
+            caller: None,
+            child_scopes: BTreeMap::new(),
         }
     }
 
@@ -87,7 +87,7 @@ impl Scope {
     }
 }
 
-impl Body {
+impl ModuleBody {
     fn new(blocks: Vec<Rc<Block>>, folder: &Path, outer: Option<Rc<Self>>) -> Rc<Self> {
         Rc::new(Self {
             blocks,
@@ -110,10 +110,11 @@ impl Body {
     }
 
     /// The body of the module `name` that this body itself declares.
-    fn declared(self: &Rc<Self>, name: &str) -> Option<Rc<Self>> {
+    fn declared_module(self: &Rc<Self>, name: &str) -> Option<Rc<Self>> {
         let mut blocks = self.blocks.iter();
         let declare = blocks.find(|block| block.name == "declare" && block.label == name)?;
-        let (blocks, outer) = (declare.blocks.clone(), Some(self.clone()));
+        let blocks = declare.blocks.clone();
+        let outer = Some(self.clone());
         Some(Self::new(blocks, &self.folder, outer))
     }
 
@@ -121,23 +122,27 @@ impl Body {
     fn module(self: &Rc<Self>, name: &str, importer: Importer) -> Result<Option<Rc<Self>>, String> {
         let (namespace, inner) = name.split_once('.').unwrap_or_default();
         for body in std::iter::successors(Some(self), |body| body.outer.as_ref()) {
-            if let Some(declared) = body.declared(name) {
-                return Ok(Some(declared));
+            if let Some(declared_module) = body.declared_module(name) {
+                return Ok(Some(declared_module));
             }
             let mut imports = body
                 .blocks
                 .iter()
-                .filter(|one| one.name.starts_with("import."));
+                .filter(|block| block.name.starts_with("import."));
             if let Some(import) = imports.find(|import| import.label == namespace) {
-                let imported = body.imported(import, importer)?;
-                return Ok(imported.and_then(|body| body.declared(inner)));
+                let imported_module = body.imported_module(import, importer)?;
+                return Ok(imported_module.and_then(|body| body.declared_module(inner)));
             }
         }
         Ok(None)
     }
 
-    fn imported(&self, import: &Block, importer: Importer) -> Result<Option<Rc<Self>>, String> {
-        let text = |name| (importer.constant)(import, name, &self.folder);
+    fn imported_module(
+        &self,
+        import: &Block,
+        importer: Importer,
+    ) -> Result<Option<Rc<Self>>, String> {
+        let text = |name| (importer.evaluate_constant)(import, name, &self.folder);
         if let Some(content) = text("content").filter(|_| import.name == "import.string") {
             let blocks = syntax::parse(&import.place, &content)?;
             return Ok(Some(Self::new(blocks, &self.folder, None)));
@@ -176,10 +181,11 @@ fn files_of(path: &Path) -> Result<BTreeSet<PathBuf>, String> {
 
 /// Reads a configuration. The first scope is its top level.
 pub(super) fn scopes(paths: &[PathBuf], importer: Importer) -> Result<Vec<Scope>, String> {
-    let mut scopes = vec![Scope::new(Body::read(paths)?, String::new(), None)?];
+    let mut scopes = vec![Scope::new(ModuleBody::read(paths)?, String::new(), None)?];
     let mut index = 0;
     while let Some(scope) = scopes.get(index) {
-        let (body, prefix) = (scope.body.clone(), scope.prefix.clone());
+        let body = scope.body.clone();
+        let prefix = scope.prefix.clone();
         for block in &body.blocks {
             let Some(module) = body.module(&block.name, importer)? else {
                 continue;
@@ -191,8 +197,9 @@ pub(super) fn scopes(paths: &[PathBuf], importer: Importer) -> Result<Vec<Scope>
                     block.place
                 ));
             }
-            let (prefix, next) = (format!("{prefix}{}/", block.id), scopes.len());
-            scopes[index].used.insert(block.id.clone(), next);
+            let prefix = format!("{prefix}{}/", block.id);
+            let next = scopes.len();
+            scopes[index].child_scopes.insert(block.id.clone(), next);
             scopes.push(Scope::new(module, prefix, Some((index, block.clone())))?);
         }
         index += 1;

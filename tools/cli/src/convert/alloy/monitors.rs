@@ -18,9 +18,10 @@ const KINDS: [(&str, &str); 4] = [
     ("prometheus.operator.probes", "Probe"),
     ("prometheus.operator.scrapeconfigs", "ScrapeConfig"),
 ];
-/// The keys of `scrape` that `global` has too: both names, and the default.
+/// The keys of Alloy's `scrape` block that correspond to keys of `global`. Each row has Alloy's
+/// name, our name and the default.
 #[rustfmt::skip]
-const DEFAULTS: [(&str, &str, &str); 6] = [
+const GLOBAL_KEYS: [(&str, &str, &str); 6] = [
     ("default_scrape_interval", "scrape_interval", "1m"),
     ("default_scrape_timeout", "scrape_timeout", "10s"),
     ("default_sample_limit", "sample_limit", "0"),
@@ -29,8 +30,9 @@ const DEFAULTS: [(&str, &str, &str); 6] = [
     ("convert_classic_histograms_to_nhcb", "convert_classic_histograms_to_nhcb", "false"),
 ];
 
-/// The labels that an object's job sets. Alloy's rules run before that, a scrape class's after it.
-const SET_BY_JOB: [&str; 8] = [
+/// The labels that the job generated from a monitor sets. Alloy's rules run before they are set,
+/// whereas a scrape class's rules run afterwards.
+const LABELS_SET_BY_JOB: [&str; 8] = [
     "job",
     "instance",
     "namespace",
@@ -40,8 +42,9 @@ const SET_BY_JOB: [&str; 8] = [
     "endpoint",
     "ingress",
 ];
-/// Keeps what `job` was before: the name of the object's job.
-const JOB_NAME: &str = "__tmp_prometheus_job_name";
+/// The label that keeps the original value of `job`: the name of the job generated from the
+/// monitor.
+const JOB_NAME_LABEL: &str = "__tmp_prometheus_job_name";
 
 /// The components that were converted together.
 pub(super) struct Monitors<'a> {
@@ -77,8 +80,10 @@ impl<'a> Monitors<'a> {
                 .and_then(Mapping::of)
                 .unwrap_or_default()
         };
-        let (mut settings, mut scrape) = (inner("client"), inner("scrape"));
-        let (clustering, selector) = (inner("clustering"), label_selector(&inner("selector")));
+        let mut settings = inner("client");
+        let mut scrape = inner("scrape");
+        let clustering = inner("clustering");
+        let selector = label_selector(&inner("selector"));
         let mut selection = Mapping::default();
         match selector {
             Ok(selector) if selector.is_empty() => {}
@@ -97,7 +102,7 @@ impl<'a> Monitors<'a> {
         {
             let reason = "its rules became the default scrape class, and so run after labels such \
                           as `job` and `namespace` are set, not before: check them";
-            components.report.lost(&block.place, reason);
+            components.report.not_converted(&block.place, reason);
         }
         let role = given.take("kubernetes_role");
         let role = role.filter(|_| kind(block) == Some("ServiceMonitor"));
@@ -106,7 +111,7 @@ impl<'a> Monitors<'a> {
                     lists it";
         components.report.note("kubernetes_monitors", note);
         let mut global = Mapping::default();
-        for (alloy, key, default) in DEFAULTS {
+        for (alloy, key, default) in GLOBAL_KEYS {
             let is_default = |value| value == default || (value, default) == ("60s", "1m");
             if let Some(value) = scrape.take(alloy)
                 && !as_text(&value).is_some_and(is_default)
@@ -114,7 +119,7 @@ impl<'a> Monitors<'a> {
                 global.set(key, value);
             }
         }
-        // The configuration parser reports the keys that are left.
+        // Copy the remaining keys, so that the configuration parser reports them.
         for entry in given.entries().iter().chain(scrape.entries()) {
             settings.set(&entry.key, entry.node.clone());
         }
@@ -130,7 +135,7 @@ impl<'a> Monitors<'a> {
         }
     }
 
-    /// Adds the kind of another component, if that agrees in all else.
+    /// Merges in a component for another kind of object. Fails unless their other settings agree.
     pub(super) fn merge(&mut self, other: Self) -> Result<(), String> {
         let ids = |monitors: &Self| {
             let routes = monitors.routes.iter();
@@ -141,15 +146,17 @@ impl<'a> Monitors<'a> {
         let has_same_rules = written_rules(&self.rules) == written_rules(&other.rules);
         let mut rules = self.rules.iter().chain(&other.rules);
         let selects_otherwise = other.kinds.iter().any(|(kind, selection)| {
-            (self.kinds.get(kind)).is_some_and(|own| written(own) != written(selection))
+            self.kinds
+                .get(kind)
+                .is_some_and(|mapping| to_yaml(mapping) != to_yaml(selection))
         });
         let difference = if selects_otherwise {
             "selectors for the same kind"
-        } else if !has_same_rules && !rules.all(drops_of_one_kind) {
+        } else if !has_same_rules && !rules.all(drops_only_one_kind) {
             "rules"
-        } else if written(&self.settings) != written(&other.settings) {
+        } else if to_yaml(&self.settings) != to_yaml(&other.settings) {
             "settings"
-        } else if written(&self.global) != written(&other.global) {
+        } else if to_yaml(&self.global) != to_yaml(&other.global) {
             "`scrape` settings"
         } else if ids(self) != ids(&other) {
             "receivers"
@@ -171,15 +178,15 @@ impl<'a> Monitors<'a> {
     /// Adds the keys to `config`, and keeps its own jobs from inheriting the monitors' defaults.
     pub(super) fn write(self, config: &mut Mapping, components: &mut Components<'_>) {
         let mut jobs = Vec::from_iter(config.list("scrape_configs").iter().filter_map(Mapping::of));
-        for (_, key, default) in DEFAULTS {
+        for (_, key, default) in GLOBAL_KEYS {
             let Some(value) = self.global.get(key) else {
                 continue;
             };
-            // A limit of 0 in a job does not switch that of `global` off.
+            // A limit of 0 in a job does not turn off the limit in `global`.
             let has_none = |job: &Mapping| job.text(key).is_none_or(|limit| limit == "0");
             if key == "sample_limit" && jobs.iter().any(has_none) {
                 let reason = "`default_sample_limit` would limit the other jobs too";
-                components.report.lost(&self.first.place, reason);
+                components.report.not_converted(&self.first.place, reason);
                 continue;
             }
             config.set_path(&["global", key], value.clone());
@@ -197,7 +204,7 @@ impl<'a> Monitors<'a> {
         if self
             .kinds
             .values()
-            .all(|one| written(one) == written(&first))
+            .all(|mapping| to_yaml(mapping) == to_yaml(&first))
         {
             for entry in first.entries() {
                 match entry.key.as_str() {
@@ -209,7 +216,7 @@ impl<'a> Monitors<'a> {
             let own = self
                 .kinds
                 .into_iter()
-                .filter(|(_, one)| !one.entries().is_empty());
+                .filter(|(_, mapping)| !mapping.entries().is_empty());
             let own = own.map(|(kind, selection)| selection.with("kind", text(kind)).into_node());
             settings.append("kind_selectors", own.collect());
         }
@@ -225,7 +232,7 @@ impl<'a> Monitors<'a> {
     }
 }
 
-fn written(mapping: &Mapping) -> String {
+fn to_yaml(mapping: &Mapping) -> String {
     yaml_text(&mapping.clone().into_node())
 }
 
@@ -233,26 +240,30 @@ fn written(mapping: &Mapping) -> String {
 fn move_to_class(node: &mut Node) -> bool {
     let mut rule = Mapping::of(node).unwrap_or_default();
     let mut sources = rule.take_list("source_labels");
-    for source in sources.iter_mut().filter(|one| as_text(one) == Some("job")) {
-        *source = text(JOB_NAME);
+    for source in sources
+        .iter_mut()
+        .filter(|node| as_text(node) == Some("job"))
+    {
+        *source = text(JOB_NAME_LABEL);
     }
     let mut labels = sources
         .iter()
         .filter_map(as_text)
         .chain(rule.text("target_label"));
     let action = rule.text("action").unwrap_or_default().to_lowercase();
-    let is_same = !action.starts_with("label") && !labels.any(|one| SET_BY_JOB.contains(&one));
+    let is_same =
+        !action.starts_with("label") && !labels.any(|label| LABELS_SET_BY_JOB.contains(&label));
     rule.append("source_labels", sources);
     *node = rule.into_node();
     is_same
 }
 
 /// Whether a rule drops jobs whose names begin with one kind, and so leaves other kinds alone.
-fn drops_of_one_kind(rule: &Node) -> bool {
+fn drops_only_one_kind(rule: &Node) -> bool {
     let rule = Mapping::of(rule).unwrap_or_default();
     let start = rule.text("regex").and_then(|regex| regex.split_once('/'));
     rule.text("action") == Some("drop")
-        && rule.list("source_labels").first().and_then(as_text) == Some(JOB_NAME)
+        && rule.list("source_labels").first().and_then(as_text) == Some(JOB_NAME_LABEL)
         && start.is_some_and(|(start, _)| KINDS.iter().any(|(_, k)| k.eq_ignore_ascii_case(start)))
 }
 
@@ -271,12 +282,14 @@ fn label_selector(selector: &Mapping) -> Result<String, &'static str> {
         let value = as_text(&label.node).ok_or(UNKNOWN)?;
         terms.push(format!("{}={value}", label.key));
     }
-    for expression in (selector.list("match_expressions").iter()).filter_map(Mapping::of) {
+    for expression in selector
+        .list("match_expressions")
+        .iter()
+        .filter_map(Mapping::of)
+    {
         is_converted(&expression)?;
-        let (key, values) = (
-            expression.text("key").ok_or(UNKNOWN)?,
-            expression.list("values"),
-        );
+        let key = expression.text("key").ok_or(UNKNOWN)?;
+        let values = expression.list("values");
         let values = Vec::from_iter(values.iter().filter_map(as_text)).join(",");
         terms.push(match expression.text("operator") {
             Some("In") => format!("{key} in ({values})"),

@@ -18,11 +18,11 @@ fn nested<'a>(block: &'a Component, inner: &str, name: &str) -> Option<&'a Value
     block
         .blocks
         .iter()
-        .find(|one| one.name == inner)?
+        .find(|component| component.name == inner)?
         .attribute(name)
 }
 
-/// The exporters of OTLP that get a receiver's metrics. Reports all else that does.
+/// The OTLP exporters to which a receiver's metrics flow. Any other consumer is reported.
 pub(super) fn exporters<'a>(
     components: &mut Components<'a>,
     receiver: &'a Component,
@@ -30,21 +30,24 @@ pub(super) fn exporters<'a>(
     components.used.insert(&receiver.id);
     let mut open = Vec::from_iter(nested(receiver, "output", "metrics"));
     if open.iter().all(|value| value.is_zero()) {
-        (components.report).not_needed(&format!("{}, which forwards nowhere", receiver.place));
+        components
+            .report
+            .not_needed(&format!("{}, which forwards nowhere", receiver.place));
     }
-    let (mut found, mut seen) = (Vec::new(), BTreeSet::new());
+    let mut found = Vec::new();
+    let mut seen = BTreeSet::new();
     while let Some(value) = open.pop() {
         match (value, components.referenced(value)) {
             (Value::List(items), _) => open.extend(items.iter().rev()),
             (_, None) => components
                 .report
-                .lost(&receiver.place, "an `output` on its way is not known"),
+                .not_converted(&receiver.place, "an `output` on its way is not known"),
             (_, Some(block)) if seen.insert(&block.id) => {
                 components.used.insert(&block.id);
                 if block.name.starts_with("otelcol.processor.") {
                     otel_parts::report_processor(kind(block), &block.place, components.report);
                     open.extend(nested(block, "output", "metrics"));
-                } else if otel_parts::takes_exporter(kind(block), &block.place, components.report) {
+                } else if otel_parts::check_exporter(kind(block), &block.place, components.report) {
                     found.push(block);
                 }
             }
@@ -55,7 +58,10 @@ pub(super) fn exporters<'a>(
 }
 
 /// The settings of a `prometheus.remote_write` that would do what this exporter does.
-pub(super) fn as_writer<'a>(components: &mut Components<'a>, block: &'a Component) -> Mapping {
+pub(super) fn as_remote_write<'a>(
+    components: &mut Components<'a>,
+    block: &'a Component,
+) -> Mapping {
     let mut settings = components.settings(block);
     settings.flatten("client");
     let auth =
@@ -63,15 +69,16 @@ pub(super) fn as_writer<'a>(components: &mut Components<'a>, block: &'a Componen
             Some(auth) => (kind(auth), components.settings(auth)),
             None => ("unknown", Mapping::default()),
         });
-    // These keep the new file from running without a part of its credentials or headers.
+    // Carry over the `unconverted_` keys, so that the new file is rejected instead of running
+    // without some of its credentials or headers.
     let all = [&settings]
         .into_iter()
         .chain(auth.as_ref().map(|auth| &auth.1));
     let marks = all
         .flat_map(Mapping::entries)
-        .filter(|one| one.key.starts_with("unconverted_"));
-    let marks = marks.fold(Mapping::default(), |all, one| {
-        all.with(&one.key, one.node.clone())
+        .filter(|entry| entry.key.starts_with("unconverted_"));
+    let marks = marks.fold(Mapping::default(), |all, entry| {
+        all.with(&entry.key, entry.node.clone())
     });
     let exporter = Exporter {
         kind: kind(block),

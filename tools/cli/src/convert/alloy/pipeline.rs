@@ -29,13 +29,13 @@ impl<'a> Chain<'a> {
         rules.collect()
     }
 
-    /// Whether an exporter in it probes the targets.
-    pub(super) fn probes(&self) -> bool {
+    /// Whether the chain has an exporter that probes the targets.
+    pub(super) fn has_prober(&self) -> bool {
         self.0.iter().any(|block| built_in::is_prober(block))
     }
 
     /// Whether a rule sets `label` for every target.
-    pub(super) fn sets(&self, label: &str) -> bool {
+    pub(super) fn sets_label(&self, label: &str) -> bool {
         let is = |rule: &Component, key, text: &str| match rule.attribute(key) {
             Some(Value::Text(given)) => given == text,
             given => given.is_none() && key != "target_label",
@@ -59,20 +59,20 @@ pub(super) fn rules<'a>(components: &mut Components<'a>, block: &'a Component) -
     let rules = settings.take_list("rules");
     for entry in settings.entries() {
         let reason = format!("`{}` has no equivalent", entry.key);
-        components.report.lost(&block.place, &reason);
+        components.report.not_converted(&block.place, &reason);
     }
     rules
 }
 
 /// A target source or receiver, and the relabelling components between it and the scrape block.
-pub(super) type Path<'a> = (&'a Value, Chain<'a>);
+pub(super) type LinkedValue<'a> = (&'a Value, Chain<'a>);
 
 /// The target sources of `scrape` (literal targets, discovery components and exporters), each with
 /// the relabelling components in between.
 pub(super) fn sources<'a>(
     components: &Components<'a>,
     scrape: &'a Component,
-) -> Result<Vec<Path<'a>>, String> {
+) -> Result<Vec<LinkedValue<'a>>, String> {
     let relabels =
         |block: &Component| block.name == "discovery.relabel" || built_in::is_prober(block);
     let mut paths = follow(components, scrape, "targets", relabels)?;
@@ -86,7 +86,7 @@ pub(super) fn sources<'a>(
 pub(super) fn receivers<'a>(
     components: &Components<'a>,
     scrape: &'a Component,
-) -> Result<Vec<Path<'a>>, String> {
+) -> Result<Vec<LinkedValue<'a>>, String> {
     follow(components, scrape, "forward_to", |block| {
         block.name == "prometheus.relabel"
     })
@@ -99,14 +99,15 @@ fn follow<'a>(
     start: &'a Component,
     link: &str,
     relabels: fn(&Component) -> bool,
-) -> Result<Vec<Path<'a>>, String> {
+) -> Result<Vec<LinkedValue<'a>>, String> {
     let link_of = |block: &'a Component| {
         let found = block.attributes.iter().find(|(name, _)| name == link);
         let found = found.map(|(_, value)| value);
         found.ok_or_else(|| format!("{}: `{link}` is missing", block.place))
     };
     let mut open = vec![(link_of(start)?, Chain::default())];
-    let (mut paths, mut links) = (Vec::new(), 0);
+    let mut paths = Vec::new();
+    let mut links = 0;
     while let Some((value, mut chain)) = open.pop() {
         let parts = match (value, components.referenced(value)) {
             (Value::Null, _) => continue,

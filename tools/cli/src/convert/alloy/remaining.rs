@@ -5,7 +5,7 @@ use super::value::{Component, Value};
 use super::variables::has_placeholder;
 use std::collections::BTreeSet;
 
-/// What is no business of a scraper, by the beginning of its components' names.
+/// Components for data other than scraped metrics: the prefix of their names, and what they handle.
 const OTHER_SIGNALS: [(&str, &str); 9] = [
     ("loki.", "logs"),
     ("database_observability.", "logs"),
@@ -17,8 +17,9 @@ const OTHER_SIGNALS: [(&str, &str); 9] = [
     ("mimir.", "the upload of rules"),
     ("livedebugging", ""),
 ];
-/// Components that do nothing unless another one uses them. That one reports what it lacks.
-const PASSIVE: [&str; 8] = [
+/// Components that do nothing unless another component uses them. Anything that cannot be converted
+/// is reported for that other component.
+const PASSIVE_COMPONENTS: [&str; 8] = [
     "discovery.",
     "local.",
     "remote.",
@@ -38,12 +39,17 @@ const ADVICE: [(&str, &str); 5] = [
     ("http", "configure certificates and users in --web.config.file"),
 ];
 
-/// Returns whether anything stays in Alloy.
+/// Reports the unconverted components. Returns whether Alloy has to keep running for any of them.
 pub(super) fn report(components: &mut Components<'_>) -> bool {
     let referenced = BTreeSet::from_iter(components.all.iter().flat_map(Component::references));
-    let imports = (components.all.iter()).filter(|one| one.name.starts_with("import."));
-    let imports = BTreeSet::from_iter(imports.map(|one| (scope(one), one.label.as_str())));
-    let (mut signals, mut unused) = (BTreeSet::new(), Vec::new());
+    let imports = components
+        .all
+        .iter()
+        .filter(|component| component.name.starts_with("import."));
+    let imports =
+        BTreeSet::from_iter(imports.map(|component| (scope(component), component.label.as_str())));
+    let mut signals = BTreeSet::new();
+    let mut unused = Vec::new();
     for block in components.all {
         let starts = |start: &str| block.name.starts_with(start);
         if components.used.contains(block.id.as_str()) {
@@ -51,33 +57,35 @@ pub(super) fn report(components: &mut Components<'_>) -> bool {
         } else if block.name.contains('.') && imports.contains(&(scope(block), namespace(block))) {
             // A module may have the name of built-in components, such as `loki`.
             let reason = advice(components, block);
-            components.report.lost(&block.place, reason);
+            components.report.not_converted(&block.place, reason);
         } else if let Some((_, signal)) = OTHER_SIGNALS.iter().find(|(start, _)| starts(start)) {
-            // A pipeline's end that nothing feeds carries no data.
+            // An exporter to which nothing forwards carries no data.
             let is_idle = starts("otelcol.exporter.") && !referenced.contains(block.id.as_str());
             signals.extend(Some(*signal).filter(|signal| !signal.is_empty() && !is_idle));
-        } else if PASSIVE.into_iter().any(starts) {
+        } else if PASSIVE_COMPONENTS.into_iter().any(starts) {
             unused.extend(Some(block).filter(|_| starts("prometheus.") || starts("discovery.")));
         } else if block.name == "logging" {
             convert_logging(components, block);
         } else {
             let reason = advice(components, block);
-            components.report.lost(&block.place, reason);
+            components.report.not_converted(&block.place, reason);
         }
     }
     unused.retain(|block| !referenced.contains(block.id.as_str()));
     for block in unused {
-        (components.report).not_needed(&format!("{}, which nothing uses", block.place));
+        components
+            .report
+            .not_needed(&format!("{}, which nothing uses", block.place));
     }
     if !signals.is_empty() {
         let signals = Vec::from_iter(signals.iter().copied()).join("; ");
-        components.report.stays("Alloy", &signals);
+        components.report.needs_old_agent("Alloy", &signals);
     }
     note_pushed_metrics(components, &referenced);
     !signals.is_empty()
 }
 
-/// The use of a module that a component belongs to. It is empty at the top level.
+/// The module instance that a component belongs to; empty at the top level.
 fn scope(block: &Component) -> &str {
     block.id.rsplit_once('/').map_or("", |(scope, _)| scope)
 }
@@ -87,7 +95,10 @@ fn namespace(block: &Component) -> &str {
 }
 
 fn advice(components: &Components<'_>, block: &Component) -> &'static str {
-    let mut imports = (components.all.iter()).filter(|one| one.name.starts_with("import."));
+    let mut imports = components
+        .all
+        .iter()
+        .filter(|component| component.name.starts_with("import."));
     match imports.find(|import| import.label == namespace(block)) {
         Some(import) if import.name == "import.file" => {
             "the file of its module is not there, or does not declare it"
@@ -96,10 +107,10 @@ fn advice(components: &Components<'_>, block: &Component) -> &'static str {
             "its module is not fetched: clone the repository, and give --repository=FOLDER"
         }
         Some(_) => "its module is read at run time: save it, and name it in an import.file",
-        None => (ADVICE
+        None => ADVICE
             .iter()
-            .find(|(start, _)| block.name.starts_with(start)))
-        .map_or("there is no equivalent", |(_, advice)| advice),
+            .find(|(start, _)| block.name.starts_with(start))
+            .map_or("there is no equivalent", |(_, advice)| advice),
     }
 }
 
@@ -120,7 +131,9 @@ fn convert_logging(components: &mut Components<'_>, block: &Component) {
             Some(Value::Text(value)) if !has_placeholder(value) => {
                 components.report.run_flag(&format!("--log.{key}={value}"));
             }
-            Some(_) => (components.report).note(&block.place, &format!("set --log.{key} yourself")),
+            Some(_) => components
+                .report
+                .note(&block.place, &format!("set --log.{key} yourself")),
         }
     }
 }

@@ -10,61 +10,67 @@ use super::pipeline::{self, Chain};
 use super::settings::Components;
 use super::value::Component;
 use super::variables::has_placeholder;
-use crate::convert::tree::{Mapping, as_text, matching, set_label, text, without_expansion};
+use crate::convert::tree::{Mapping, as_text, rule_matching, set_label, text, without_expansion};
 use ringscrape_config::yaml::Node;
 use std::collections::BTreeSet;
 
-/// A `prometheus.remote_write` or an exporter of OTLP, and what relabels on the way to it.
+/// A writer (a `prometheus.remote_write` or an OTLP exporter), and the relabelling components on
+/// the way to it.
 pub(super) type Route<'a> = (&'a Component, Chain<'a>);
 
-/// One `prometheus.scrape` component, or all monitors and pushes.
-pub(super) struct Sender<'a> {
+/// A source of series: one `prometheus.scrape` component, or all monitors and pushes together.
+pub(super) struct SeriesSource<'a> {
     /// The value of the routing label. The series of monitors and pushes have none.
     pub(super) mark: &'a str,
     pub(super) jobs: Vec<Mapping>,
     pub(super) routes: Vec<Route<'a>>,
 }
 
-/// What one copy of a component's endpoints gets: at most one chain of each sender. A sender that
-/// reaches the component in two ways sends each series twice, which takes two copies.
-struct Inflow<'a> {
+/// The input of one copy of a writer's endpoints: at most one relabelling chain per source. A
+/// source that reaches the writer by two routes sends each series twice, which takes two copies.
+struct WriterInput<'a> {
     writer: &'a Component,
     chains: Vec<(&'a str, Chain<'a>)>,
 }
 
-pub(super) fn is_writer(block: &Component) -> bool {
+pub(super) fn is_remote_writer(block: &Component) -> bool {
     block.name == "prometheus.remote_write"
 }
 
-pub(super) fn assemble<'a>(components: &mut Components<'a>, senders: Vec<Sender<'a>>) -> Mapping {
-    let inflows = inflows(components, &senders);
-    let is_routed = inflows.iter().any(|inflow| {
-        let mut chains = inflow.chains.iter();
+pub(super) fn assemble<'a>(
+    components: &mut Components<'a>,
+    senders: Vec<SeriesSource<'a>>,
+) -> Mapping {
+    let inflows = writer_inputs(components, &senders);
+    let is_routed = inflows.iter().any(|writer_input| {
+        let mut chains = writer_input.chains.iter();
         chains.next().is_some_and(|(_, first)| {
-            inflow.chains.len() < senders.len() || chains.any(|(_, chain)| chain != first)
+            writer_input.chains.len() < senders.len() || chains.any(|(_, chain)| chain != first)
         })
     });
     let mut config = Mapping::default();
-    let (mut endpoints, mut names) = (Vec::new(), BTreeSet::new());
-    for inflow in &inflows {
-        let writer = inflow.writer;
-        let mut rules = rules(components, inflow, senders.len(), is_routed);
-        let mut settings = match is_writer(writer) {
+    let mut endpoints = Vec::new();
+    let mut names = BTreeSet::new();
+    for writer_input in &inflows {
+        let writer = writer_input.writer;
+        let mut rules = rules(components, writer_input, senders.len(), is_routed);
+        let mut settings = match is_remote_writer(writer) {
             true => components.settings(writer),
-            false => otlp::as_writer(components, writer),
+            false => otlp::as_remote_write(components, writer),
         };
         let labels = settings.take("external_labels");
         let labels = labels.as_ref().and_then(Mapping::of).unwrap_or_default();
         // In Alloy no `prometheus.relabel` sees the external labels.
         let are_global = inflows.len() == 1 && rules.is_empty();
         for label in labels.entries() {
-            let (name, value) = (&label.key, as_text(&label.node).unwrap_or_default());
+            let name = &label.key;
+            let value = as_text(&label.node).unwrap_or_default();
             if are_global {
                 let path = ["global", "external_labels", name];
                 config.set_path(&path, without_expansion(value));
                 continue;
             }
-            rules.push(set_label(matching(name, ""), name, value));
+            rules.push(set_label(rule_matching(name, ""), name, value));
             if has_placeholder(value) {
                 let note = "they are set by rules, so write `$$` for a `$` in their variables";
                 components.report.note("`external_labels`", note);
@@ -92,15 +98,19 @@ pub(super) fn assemble<'a>(components: &mut Components<'a>, senders: Vec<Sender<
     config
 }
 
-/// At least one for each `prometheus.remote_write`, so that no endpoint is lost.
-fn inflows<'a>(components: &Components<'a>, senders: &[Sender<'a>]) -> Vec<Inflow<'a>> {
-    let mut inflows = Vec::new();
+/// Groups the routes by writer. Each `prometheus.remote_write` gets at least one input, so that no
+/// endpoint is lost.
+fn writer_inputs<'a>(
+    components: &Components<'a>,
+    senders: &[SeriesSource<'a>],
+) -> Vec<WriterInput<'a>> {
+    let mut writer_inputs = Vec::new();
     let routes = senders.iter().flat_map(|sender| &sender.routes);
     let reached = BTreeSet::from_iter(routes.map(|(to, _)| &to.id));
     for writer in components
         .all
         .iter()
-        .filter(|block| is_writer(block) || reached.contains(&block.id))
+        .filter(|block| is_remote_writer(block) || reached.contains(&block.id))
     {
         let mut copies = vec![Vec::new()];
         for sender in senders {
@@ -110,39 +120,46 @@ fn inflows<'a>(components: &Components<'a>, senders: &[Sender<'a>]) -> Vec<Inflo
                 copies[index].push((sender.mark, chain.clone()));
             }
         }
-        inflows.extend(copies.into_iter().map(|chains| Inflow { writer, chains }));
+        writer_inputs.extend(
+            copies
+                .into_iter()
+                .map(|chains| WriterInput { writer, chains }),
+        );
     }
-    inflows
+    writer_inputs
 }
 
-/// The rules that select an inflow's series among those of `senders`, and relabel them.
+/// The rules that select the series of one writer input and relabel them. `senders` is the total
+/// number of sources.
 fn rules<'a>(
     components: &mut Components<'a>,
-    inflow: &Inflow<'a>,
+    writer_input: &WriterInput<'a>,
     senders: usize,
     is_routed: bool,
 ) -> Vec<Node> {
-    let marks = Vec::from_iter(inflow.chains.iter().map(|(mark, _)| *mark));
+    let marks = Vec::from_iter(writer_input.chains.iter().map(|(mark, _)| *mark));
     if marks.is_empty() && senders > 0 {
         let note = "no converted job forwards to it, so a rule drops all series";
-        components.report.note(&inflow.writer.place, note);
+        components.report.note(&writer_input.writer.place, note);
         return vec![Mapping::default().with("action", text("drop")).into_node()];
     }
     let mut rules = Vec::new();
     if marks.len() < senders {
-        rules.push(guards::select(&marks));
+        rules.push(guards::keep_rule(&marks));
     }
-    let steps = steps(inflow);
+    let steps = steps(writer_input);
     // The routing label is needed up to the last step that not all series take.
-    let last = steps.iter().rposition(|(_, own)| own.len() < marks.len());
+    let last = steps
+        .iter()
+        .rposition(|(_, step_marks)| step_marks.len() < marks.len());
     let (guarded, common) = steps.split_at(last.map_or(0, |last| last + 1));
     for (block, own) in guarded {
         let only = (own.len() < marks.len()).then_some(&own[..]);
         for rule in pipeline::rules(components, block) {
-            match guards::guarded(&rule, only) {
+            match guards::restrict_rule(&rule, only) {
                 Ok(more) => rules.extend(more),
                 Err(reason) => {
-                    components.report.lost(&block.place, &reason);
+                    components.report.not_converted(&block.place, &reason);
                     let mut rule = Mapping::of(&rule).unwrap_or_default();
                     rule.mark_unconverted("action", text(&reason));
                     rules.push(rule.into_node());
@@ -159,11 +176,11 @@ fn rules<'a>(
     rules
 }
 
-/// The relabelling components of an inflow, each once and with the senders that pass it, in an
-/// order that agrees with every chain.
-fn steps<'a>(inflow: &Inflow<'a>) -> Vec<(&'a Component, Vec<&'a str>)> {
+/// The relabelling components of a writer input, each once and with the marks of the sources that
+/// pass through it, in an order that agrees with every chain.
+fn steps<'a>(writer_input: &WriterInput<'a>) -> Vec<(&'a Component, Vec<&'a str>)> {
     let mut left = Vec::from_iter(
-        inflow
+        writer_input
             .chains
             .iter()
             .map(|(mark, chain)| (*mark, &chain.0[..])),
@@ -206,7 +223,8 @@ fn endpoints_of(mut writer: Mapping, rules: &[Node]) -> Vec<Mapping> {
     endpoints
 }
 
-/// Endpoints are told apart by name, or else by URL. `taken` has those of the earlier ones.
+/// Names an endpoint if that is needed to make it unique. Endpoints are told apart by name, or else
+/// by URL; `taken` holds those of the earlier endpoints.
 fn name_uniquely(endpoint: &mut Mapping, writer: &Component, taken: &mut BTreeSet<String>) {
     let mut name = endpoint.text("name").or(endpoint.text("url"));
     let mut number = 1;

@@ -8,7 +8,7 @@ use ringscrape_config::yaml::Node;
 use std::collections::{BTreeMap, BTreeSet};
 
 /// Attributes that Prometheus names differently.
-const RENAMED: [(&str, &str); 7] = [
+const RENAMED_ATTRIBUTES: [(&str, &str); 7] = [
     ("ca_pem", "ca"),
     ("cert_pem", "cert"),
     ("key_pem", "key"),
@@ -21,7 +21,7 @@ const RENAMED: [(&str, &str); 7] = [
     ("enable_protobuf_negotiation", "scrape_native_histograms"),
 ];
 /// Blocks that may be repeated, each with the list that they become.
-const REPEATED: [(&str, &str); 6] = [
+const REPEATED_BLOCKS: [(&str, &str); 6] = [
     ("rule", "rules"),
     ("endpoint", "endpoints"),
     ("filter", "filters"),
@@ -42,7 +42,7 @@ const FILE_KEYS: [&str; 8] = [
 ];
 /// Attributes that link components to each other. The `pipeline` module follows them, so they are
 /// not converted as settings.
-const LINKS: [&str; 2] = ["targets", "forward_to"];
+const LINK_ATTRIBUTES: [&str; 2] = ["targets", "forward_to"];
 const NOT_NEEDED: [&str; 4] = [
     "max_cache_size",
     "cache_ttl",
@@ -67,7 +67,10 @@ impl<'a> Components<'a> {
     pub(super) fn new(all: &'a [Component], variables: Variables, report: &'a mut Report) -> Self {
         Self {
             all,
-            by_id: all.iter().map(|one| (one.id.as_str(), one)).collect(),
+            by_id: all
+                .iter()
+                .map(|component| (component.id.as_str(), component))
+                .collect(),
             used: BTreeSet::new(),
             exporters: BTreeMap::new(),
             variables,
@@ -93,7 +96,7 @@ impl<'a> Components<'a> {
         for (name, value) in &block.attributes {
             let name = name.as_str();
             match (name, value) {
-                _ if LINKS.contains(&name) => {}
+                _ if LINK_ATTRIBUTES.contains(&name) => {}
                 ("auth", _) if block.name == "client" => {}
                 _ if NOT_NEEDED.contains(&name) => self.report.not_needed(&format!("`{name}`")),
                 (
@@ -104,10 +107,11 @@ impl<'a> Components<'a> {
                 (_, Value::Text(_) | Value::List(_) | Value::Object(_))
                     if value.is_zero() && !MAY_BE_EMPTY.contains(&name) => {}
                 _ => {
-                    let renamed = RENAMED.iter().find(|(alloy, _)| *alloy == name);
+                    let renamed = RENAMED_ATTRIBUTES.iter().find(|(alloy, _)| *alloy == name);
                     let key = renamed.map_or(name, |(_, key)| key);
                     if let Err(reason) = self.set_attribute(&mut settings, key, value) {
-                        (self.report).lost(&format!("{}: `{name}`", block.place), &reason);
+                        self.report
+                            .not_converted(&format!("{}: `{name}`", block.place), &reason);
                         settings.mark_unconverted(key, text(&reason));
                     }
                 }
@@ -115,10 +119,10 @@ impl<'a> Components<'a> {
         }
         for inner in &block.blocks {
             let node = self.settings(inner).into_node();
-            match REPEATED.iter().find(|(name, _)| *name == inner.name) {
+            match REPEATED_BLOCKS.iter().find(|(name, _)| *name == inner.name) {
                 Some((_, key)) => settings.append(key, vec![node]),
                 None if settings.get(&inner.name).is_some() => {
-                    self.report.lost(&inner.place, "it is given twice")
+                    self.report.not_converted(&inner.place, "it is given twice")
                 }
                 None => settings.set(&inner.name, node),
             }
@@ -133,10 +137,10 @@ impl<'a> Components<'a> {
         value: &Value,
     ) -> Result<(), String> {
         let node = value.to_node()?;
-        let variable = as_text(&node).and_then(|text| self.variables.alone(text));
+        let variable = as_text(&node).and_then(|text| self.variables.as_single_variable(text));
         let file = variable.and_then(|variable| variable.file.as_deref());
         if let Some(file) = file.filter(|_| FILE_KEYS.contains(&key)) {
-            settings.set(&format!("{key}_file"), anchored(text(file)));
+            settings.set(&format!("{key}_file"), absolute_unless_variable(text(file)));
             return Ok(());
         }
         match (key, Mapping::of(&node)) {
@@ -150,8 +154,14 @@ impl<'a> Components<'a> {
             }
             // Two Alloy attributes map to this key, and either one enables it.
             ("scrape_native_histograms", _) if settings.text(key) == Some("true") => {}
-            ("files", _) => settings.append(key, items(node).into_iter().map(anchored).collect()),
-            _ if key.ends_with("_file") => settings.set(key, anchored(node)),
+            ("files", _) => settings.append(
+                key,
+                items(node)
+                    .into_iter()
+                    .map(absolute_unless_variable)
+                    .collect(),
+            ),
+            _ if key.ends_with("_file") => settings.set(key, absolute_unless_variable(node)),
             _ => settings.set(key, node),
         }
         Ok(())
@@ -159,7 +169,7 @@ impl<'a> Components<'a> {
 }
 
 /// Makes a path absolute, unless it begins with a variable.
-fn anchored(path: Node) -> Node {
+fn absolute_unless_variable(path: Node) -> Node {
     let first = as_text(&path).and_then(|path| path.chars().next());
     match first.is_some_and(|first| has_placeholder(&first.to_string())) {
         true => path,

@@ -186,7 +186,8 @@ impl<'a> Parser<'a> {
 
     fn operand(&mut self, depth: usize) -> Result<Expression, String> {
         let depth = self.deeper(depth)?;
-        let (operand, mut keys) = (self.primary(depth)?, Vec::new());
+        let operand = self.primary(depth)?;
+        let mut keys = Vec::new();
         loop {
             if self.eat("[") {
                 keys.push(self.expression(depth)?);

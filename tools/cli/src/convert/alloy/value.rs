@@ -8,7 +8,7 @@ pub(super) enum Value {
     Null,
     Bool(bool),
     Number(f64),
-    /// It may hold placeholders of `Variables`.
+    /// A string, which may contain placeholders of `Variables`.
     Text(String),
     List(Vec<Value>),
     Object(Vec<(String, Value)>),

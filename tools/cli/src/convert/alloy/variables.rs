@@ -1,15 +1,16 @@
 //! Keeps values that are only known at run time as references to environment variables.
 //!
-//! Until the file is written, each is one private-use character in a text. So texts can be joined
-//! and escaped without harming the references, and no variable's value is ever written.
+//! Until the file is written, each variable is represented by a *placeholder*: one private-use
+//! character. Texts can thus be joined and escaped without harming the references, and no
+//! variable's value is ever written.
 
 use crate::convert::EXPAND_ENV;
 use crate::convert::report::Report;
 use ringscrape_config::yaml::{Node, Value};
 use std::collections::BTreeSet;
 
-/// The first placeholder, and how many there can be.
-const FIRST: u32 = 0xf_0000;
+/// The code point of the first placeholder, and the maximum number of placeholders.
+const FIRST_PLACEHOLDER: u32 = 0xf_0000;
 const COUNT_MAX: usize = 10_000;
 /// The longest reference that `--config.expand-env` reads.
 const REFERENCE_BYTES_MAX: usize = 2 << 10;
@@ -33,13 +34,13 @@ pub(super) fn has_placeholder(text: &str) -> bool {
 }
 
 fn index(placeholder: char) -> Option<usize> {
-    let index = u32::from(placeholder).checked_sub(FIRST)? as usize;
+    let index = u32::from(placeholder).checked_sub(FIRST_PLACEHOLDER)? as usize;
     (index < COUNT_MAX).then_some(index)
 }
 
 impl Variables {
     /// The placeholder of the environment variable `name`.
-    pub(super) fn of_environment(&mut self, name: &str) -> Result<String, String> {
+    pub(super) fn add_environment(&mut self, name: &str) -> Result<String, String> {
         let is_name = name.chars().all(|c| c.is_ascii_alphanumeric() || c == '_');
         if !is_name || !name.starts_with(|c: char| !c.is_ascii_digit()) {
             return Err("a variable's name may have only letters, digits and `_`".to_owned());
@@ -52,7 +53,7 @@ impl Variables {
 
     /// The placeholder of a new variable for a value that Alloy gets from `origin`. Its name is
     /// made of `words`.
-    pub(super) fn of_origin(
+    pub(super) fn add_external(
         &mut self,
         words: &str,
         origin: String,
@@ -63,10 +64,12 @@ impl Variables {
         if !stem.starts_with(|c: char| c.is_ascii_alphabetic()) {
             stem.insert(0, '_');
         }
-        let (stem, origin) = (stem.to_ascii_uppercase(), Some(origin));
+        let stem = stem.to_ascii_uppercase();
+        let origin = Some(origin);
         let others = self.0.iter().filter(|other| other.origin != origin);
         let taken = BTreeSet::from_iter(others.map(|other| other.name.as_str()));
-        let (mut name, mut number) = (stem.clone(), 1);
+        let mut name = stem.clone();
+        let mut number = 1;
         while taken.contains(name.as_str()) {
             number += 1;
             name = format!("{stem}_{number}");
@@ -81,7 +84,7 @@ impl Variables {
 
     /// The placeholder of `variable`.
     pub(super) fn add(&mut self, variable: Variable) -> Result<String, String> {
-        let default = self.written(&variable.default, &mut BTreeSet::new());
+        let default = self.with_references(&variable.default, &mut BTreeSet::new());
         let depth = |depth: usize, c| match c {
             '{' => Some(depth + 1),
             '}' => depth.checked_sub(1),
@@ -94,7 +97,8 @@ impl Variables {
         }
         let known = self.0.iter().position(|known| *known == variable);
         let index = known.unwrap_or(self.0.len());
-        let placeholder = char::from_u32(FIRST + index as u32).filter(|_| index < COUNT_MAX);
+        let placeholder =
+            char::from_u32(FIRST_PLACEHOLDER + index as u32).filter(|_| index < COUNT_MAX);
         let placeholder = placeholder.ok_or("there are too many variables")?;
         if known.is_none() {
             self.0.push(variable);
@@ -102,20 +106,20 @@ impl Variables {
         Ok(placeholder.to_string())
     }
 
-    /// The variable, if `text` is nothing but one.
-    pub(super) fn alone(&self, text: &str) -> Option<&Variable> {
+    /// The variable, if `text` consists of nothing but its placeholder.
+    pub(super) fn as_single_variable(&self, text: &str) -> Option<&Variable> {
         self.0.get(index(text.parse().ok()?)?)
     }
 
     /// `text` with the values that its variables have now. Only for finding modules.
-    pub(super) fn current(&self, text: &str) -> Option<String> {
+    pub(super) fn with_current_values(&self, text: &str) -> Option<String> {
         let parts = text
             .chars()
             .map(|c| match index(c).and_then(|at| self.0.get(at)) {
                 None => Some(c.to_string()),
                 Some(variable) if variable.origin.is_some() => None,
                 Some(variable) => match std::env::var(&variable.name).unwrap_or_default() {
-                    empty if empty.is_empty() => self.current(&variable.default),
+                    empty if empty.is_empty() => self.with_current_values(&variable.default),
                     value => Some(value),
                 },
             });
@@ -123,32 +127,34 @@ impl Variables {
     }
 
     /// `text` with references in place of its placeholders, whose indexes are added to `used`.
-    pub(super) fn written(&self, text: &str, used: &mut BTreeSet<usize>) -> String {
-        let mut written = String::new();
+    pub(super) fn with_references(&self, text: &str, used: &mut BTreeSet<usize>) -> String {
+        let mut with_references = String::new();
         for c in text.chars() {
             let Some((index, variable)) = index(c).and_then(|at| Some((at, self.0.get(at)?)))
             else {
-                written.push(c);
+                with_references.push(c);
                 continue;
             };
             used.insert(index);
-            written += &match self.written(&variable.default, used).as_str() {
+            with_references += &match self.with_references(&variable.default, used).as_str() {
                 "" => format!("${{{}}}", variable.name),
                 default => format!("${{{}:-{default}}}", variable.name),
             };
         }
-        written
+        with_references
     }
 
     /// Writes the references into a finished configuration, and tells the user what to set.
     pub(super) fn write_into(&self, config: &mut Node, report: &mut Report) {
         let mut used = BTreeSet::new();
-        each_text(config, &mut |text| drop(self.written(text, &mut used)));
+        each_text(config, &mut |text| {
+            drop(self.with_references(text, &mut used))
+        });
         if used.is_empty() {
             return;
         }
         each_text(config, &mut |text| {
-            *text = self.written(&escaped(text), &mut used);
+            *text = self.with_references(&escaped(text), &mut used);
         });
         report.run_flag(EXPAND_ENV);
         let mut names = BTreeSet::new();
@@ -156,7 +162,10 @@ impl Variables {
             match &variable.origin {
                 Some(origin) => report.note(
                     &format!("environment variable {}", variable.name),
-                    &format!("set it to {}", self.written(origin, &mut BTreeSet::new())),
+                    &format!(
+                        "set it to {}",
+                        self.with_references(origin, &mut BTreeSet::new())
+                    ),
                 ),
                 None => drop(names.insert(variable.name.as_str())),
             }
@@ -177,7 +186,9 @@ fn each_text(node: &mut Node, visit: &mut dyn FnMut(&mut String)) {
         Value::Null => {}
         Value::Text(text) => visit(text),
         Value::List(items) => items.iter_mut().for_each(|item| each_text(item, visit)),
-        Value::Map(entries) => (entries.iter_mut()).for_each(|one| each_text(&mut one.node, visit)),
+        Value::Map(entries) => entries
+            .iter_mut()
+            .for_each(|entry| each_text(&mut entry.node, visit)),
     }
 }
 

@@ -1,30 +1,31 @@
 //! Finds the collectors' configurations in a plain file, in manifests or in Helm values.
 
-use crate::advice::Format;
+use crate::advice::ForeignFormat;
 use crate::convert::read_file;
 use crate::convert::report::Report;
-use crate::convert::tree::{Mapping, is, text};
+use crate::convert::tree::{Mapping, is_boolean, text};
 use ringscrape_config::parse_with_references;
 use ringscrape_config::yaml::{Node, Value};
 use std::path::Path;
 
-/// The receiver that the collector's chart has unless the values replace it.
+/// The receiver that the collector's Helm chart defines unless the values replace it.
 const CHART_RECEIVER: &str = "config: {scrape_configs: [{job_name: opentelemetry-collector, \
     scrape_interval: 10s, static_configs: [{targets: ['${env:MY_POD_IP}:8888']}]}]}";
 
 #[derive(Clone, Default)]
 pub(super) struct Collector {
     pub(super) file: Mapping,
-    /// The mapping that has the file, such as the `spec` of the operator's resource.
-    pub(super) holder: Mapping,
-    /// The Kubernetes object that has it, if any.
+    /// The mapping that contains the configuration, such as the `spec` of the operator's resource.
+    pub(super) parent: Mapping,
+    /// The Kubernetes object that contains the configuration; empty if there is none.
     pub(super) object: Mapping,
 }
 
 pub(super) fn read(path: &Path) -> Result<Vec<Collector>, String> {
     // The values of a chart may look like another program's file, so they are searched first.
-    let (found, format) = (read_all(path), Format::of(path));
-    match format.filter(|format| *format != Format::Collector) {
+    let found = read_all(path);
+    let format = ForeignFormat::of(path);
+    match format.filter(|format| *format != ForeignFormat::Collector) {
         Some(format) if found.as_ref().map_or(true, Vec::is_empty) => Err(format.advice(path)),
         _ => found,
     }
@@ -33,9 +34,11 @@ pub(super) fn read(path: &Path) -> Result<Vec<Collector>, String> {
 fn read_all(path: &Path) -> Result<Vec<Collector>, String> {
     let whole = read_file(path)?.replace("\r\n", "\n").replace('\r', "\n");
     let name = path.display().to_string();
-    let (mut found, mut allocators, mut lines) = (Vec::new(), Mapping::default(), 0);
+    let mut found = Vec::new();
+    let mut allocators = Mapping::default();
+    let mut lines = 0;
     for document in whole.split("\n---") {
-        // Empty lines in front keep the numbers in an error message true.
+        // Prepend empty lines, so that the line numbers in an error message match the whole file.
         let root = parse(&("\n".repeat(lines) + document), &name)?;
         search(&root, &name, &Collector::default(), &mut found)?;
         lines += document.split('\n').count();
@@ -46,7 +49,12 @@ fn read_all(path: &Path) -> Result<Vec<Collector>, String> {
             allocators.set(metadata.text("name").unwrap_or(""), spec.into_node());
         }
     }
-    for Collector { holder, object, .. } in &mut found {
+    for Collector {
+        parent: holder,
+        object,
+        ..
+    } in &mut found
+    {
         let labels = object.mapping("metadata").mapping("labels");
         if let Some(own) = labels.text("opentelemetry.io/target-allocator") {
             let missing = format!("{name}: add the TargetAllocator {own:?} as a further document");
@@ -65,7 +73,8 @@ fn parse(text: &str, name: &str) -> Result<Node, String> {
 }
 
 fn search(node: &Node, name: &str, at: &Collector, out: &mut Vec<Collector>) -> Result<(), String> {
-    let (own, mut at) = (Mapping::of(node).unwrap_or_default(), at.clone());
+    let own = Mapping::of(node).unwrap_or_default();
+    let mut at = at.clone();
     match &node.value {
         _ if own.mapping("service").get("pipelines").is_some() => {
             out.push(Collector { file: own, ..at });
@@ -74,10 +83,12 @@ fn search(node: &Node, name: &str, at: &Collector, out: &mut Vec<Collector>) -> 
             let inner = Mapping::of(&parse(text, name)?).unwrap_or_default();
             search(&inner.into_node(), name, &at, out)?;
         }
-        Value::List(items) => items.iter().try_for_each(|it| search(it, name, &at, out))?,
+        Value::List(items) => items
+            .iter()
+            .try_for_each(|node| search(node, name, &at, out))?,
         Value::Map(entries) => {
             at.object = own.get("kind").map_or(at.object, |_| own.clone());
-            at.holder = own;
+            at.parent = own;
             // An annotation may have a copy of the whole object.
             for entry in entries.iter().filter(|entry| entry.key != "metadata") {
                 search(&entry.node, &format!("{name}, `{}`", entry.key), &at, out)?;
@@ -89,9 +100,9 @@ fn search(node: &Node, name: &str, at: &Collector, out: &mut Vec<Collector>) -> 
 }
 
 impl Collector {
-    /// Adds what a chart would, if the file is in its values.
+    /// Adds the Helm chart's defaults, if the configuration comes from Helm values.
     pub(super) fn add_defaults(&mut self) {
-        if self.object.get("kind").is_some() || self.holder.get("config").is_none() {
+        if self.object.get("kind").is_some() || self.parent.get("config").is_none() {
             return;
         }
         let pipelines = self.file.mapping("service").mapping("pipelines");
@@ -108,21 +119,21 @@ impl Collector {
     /// Reports what a chart or the operator adds, and that cannot be converted.
     pub(super) fn report_additions(&self, report: &mut Report) {
         for name in ["kubernetesAttributes", "resourceDetection"] {
-            let preset = self.holder.mapping("presets").mapping(name);
-            if is(preset.get("enabled"), true) {
-                report.lost(&format!("preset {name}"), "send to a collector that has it");
+            let preset = self.parent.mapping("presets").mapping(name);
+            if is_boolean(preset.get("enabled"), true) {
+                report.not_converted(&format!("preset {name}"), "send to a collector that has it");
             }
         }
-        if self.holder.text("scrape_configs_file") > Some("") {
-            report.lost("`scrape_configs_file`", "convert what Helm renders");
+        if self.parent.text("scrape_configs_file") > Some("") {
+            report.not_converted("`scrape_configs_file`", "convert what Helm renders");
         }
         if !self
-            .holder
+            .parent
             .mapping("targetAllocator")
             .list("scrapeConfigs")
             .is_empty()
         {
-            report.lost("`scrapeConfigs`", "add these jobs to `scrape_configs`");
+            report.not_converted("`scrapeConfigs`", "add these jobs to `scrape_configs`");
         }
     }
 }

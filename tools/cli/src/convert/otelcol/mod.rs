@@ -8,31 +8,32 @@ mod variables;
 use super::alloy::guards::{self, ROUTE_LABEL};
 use super::otel_parts::{self, Exporter};
 use super::report::Report;
-use super::tree::{Mapping, as_text, is, matching, set_label, text};
+use super::tree::{Mapping, as_text, is_boolean, rule_matching, set_label, text};
 use documents::Collector;
-use processors::Changes;
+use processors::ProcessorEffects;
 use ringscrape_config::yaml::Node;
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 
 const COLLECTOR: &str = "the collector";
-const RULES: &str = "write_relabel_configs";
-const ADDRESS: &str = "server.address";
-const START: &str = "process_start_time_seconds";
+const RULES_KEY: &str = "write_relabel_configs";
+const ADDRESS_ATTRIBUTE: &str = "server.address";
+const START_TIME_METRIC: &str = "process_start_time_seconds";
 /// The hosts that get no `server.address` in the collector.
 const LOCAL_HOSTS: &str = r"localhost|127\.[\d.]+|0\.0\.0\.0|::1?";
 
 /// An exporter, and the processors before it.
-type Way = (String, Vec<String>);
-/// The receivers whose samples go each way.
-type Routes = BTreeMap<Way, BTreeSet<String>>;
+type ExportPath = (String, Vec<String>);
+/// For each export path, the receivers whose samples take it.
+type Routes = BTreeMap<ExportPath, BTreeSet<String>>;
 
 pub(super) fn convert(path: &Path, report: &mut Report) -> Result<Mapping, String> {
     let mut all = documents::read(path)?;
     all.iter_mut().for_each(Collector::add_defaults);
-    let scrapes = |one: &&Collector| !routes(&one.file, &mut Report::default()).is_empty();
+    let scrapes =
+        |collector: &&Collector| !routes(&collector.file, &mut Report::default()).is_empty();
     if all.iter().filter(scrapes).count() > 1 {
-        report.lost("further collectors", "give each a file of its own");
+        report.not_converted("further collectors", "give each a file of its own");
     }
     let config = match all.iter().find(scrapes).or(all.first()) {
         Some(collector) => convert_one(collector, report),
@@ -45,12 +46,14 @@ pub(super) fn convert(path: &Path, report: &mut Report) -> Result<Mapping, Strin
 
 fn convert_one(collector: &Collector, report: &mut Report) -> Result<Node, String> {
     collector.report_additions(report);
-    let (file, routes) = (&collector.file, routes(&collector.file, report));
+    let file = &collector.file;
+    let routes = routes(&collector.file, report);
     let receivers = BTreeSet::from_iter(routes.values().flatten());
-    let allocator = collector.holder.mapping("targetAllocator");
-    let has_allocator = is(allocator.get("enabled"), true);
-    let (mut config, mut objects) = (Mapping::default(), allocator.mapping("prometheusCR"));
-    if has_allocator && is(objects.take("enabled").as_ref(), true) {
+    let allocator = collector.parent.mapping("targetAllocator");
+    let has_allocator = is_boolean(allocator.get("enabled"), true);
+    let mut config = Mapping::default();
+    let mut objects = allocator.mapping("prometheusCR");
+    if has_allocator && is_boolean(objects.take("enabled").as_ref(), true) {
         let is_alpha = collector.object.text("apiVersion") == Some("opentelemetry.io/v1alpha1");
         allocator::convert(objects, is_alpha, &mut config, report);
     }
@@ -60,7 +63,8 @@ fn convert_one(collector: &Collector, report: &mut Report) -> Result<Node, Strin
             "give several replicas --cluster.enabled",
         );
     }
-    // The allocator serves the receiver `prometheus`, and its objects' jobs cannot be marked.
+    // The allocator serves the receiver `prometheus`, and the jobs of its monitors cannot be given
+    // the routing label.
     let is_marked = |id: &&str| receivers.len() > 1 && *id != "prometheus";
     let mark = |id| Some(id).filter(is_marked).unwrap_or("");
     let mut labelling = Vec::new();
@@ -68,9 +72,9 @@ fn convert_one(collector: &Collector, report: &mut Report) -> Result<Node, Strin
         let settings = component(file, "receivers", id, report)?;
         let mut own = receiver(id, settings, has_allocator, report);
         let mut global = own.mapping("global");
-        // Unlike in Prometheus, these replace a series' own labels.
+        // Unlike in Prometheus, external labels override a series' own labels.
         for label in global.mapping("external_labels").entries() {
-            let rule = matching(ROUTE_LABEL, mark(id)).with("target_label", text(&label.key));
+            let rule = rule_matching(ROUTE_LABEL, mark(id)).with("target_label", text(&label.key));
             labelling.push(rule.with("replacement", label.node.clone()).into_node());
         }
         if receivers.len() == 1 && config.entries().is_empty() {
@@ -85,7 +89,7 @@ fn convert_one(collector: &Collector, report: &mut Report) -> Result<Node, Strin
             job.append("relabel_configs", Vec::from_iter(rule.clone()));
         });
         config.append("scrape_configs", own.take_list("scrape_configs"));
-        otel_parts::report_rest(&format!("receiver {id}"), &own, report);
+        otel_parts::report_remaining_keys(&format!("receiver {id}"), &own, report);
     }
     let fallback = text("PrometheusText0.0.4");
     config.set_path(&["global", "fallback_scrape_protocol"], fallback);
@@ -96,22 +100,23 @@ fn convert_one(collector: &Collector, report: &mut Report) -> Result<Node, Strin
         let after = processors.iter().filter(|_| is_shared);
         let name = after.fold(id.clone(), |name, processor| name + "+" + processor);
         let marks = Vec::from_iter(own.iter().map(|id| mark(id)));
-        let select = Vec::from_iter((own.len() < receivers.len()).then(|| guards::select(&marks)));
-        let rules = [select, labelling.clone(), endpoint.take_list(RULES)].concat();
-        endpoint.append(RULES, rules);
+        let select =
+            Vec::from_iter((own.len() < receivers.len()).then(|| guards::keep_rule(&marks)));
+        let rules = [select, labelling.clone(), endpoint.take_list(RULES_KEY)].concat();
+        endpoint.append(RULES_KEY, rules);
         let endpoint = endpoint.with("name", text(&name)).into_node();
         config.append("remote_write", vec![endpoint]);
     }
     if routes.is_empty() {
         let reason = "none leads from a `prometheus` receiver to OTLP or remote write";
-        report.lost("pipelines", reason);
+        report.not_converted("pipelines", reason);
     } else if config.list("scrape_configs").is_empty()
-        && (config
+        && config
             .get("kubernetes_monitors")
-            .or(config.get("scrape_config_files")))
-        .is_none()
+            .or(config.get("scrape_config_files"))
+            .is_none()
     {
-        report.lost(
+        report.not_converted(
             "receivers",
             "they have no jobs: add those that are kept elsewhere",
         );
@@ -121,13 +126,18 @@ fn convert_one(collector: &Collector, report: &mut Report) -> Result<Node, Strin
 
 fn component(file: &Mapping, part: &str, id: &str, report: &mut Report) -> Result<Mapping, String> {
     let mut found = file.mapping(part).take(id);
-    (found.iter_mut()).for_each(|node| variables::settle(node, "config", report));
-    (found.as_ref().and_then(Mapping::of)).ok_or(format!("`{part}` has no mapping `{id}`"))
+    found
+        .iter_mut()
+        .for_each(|node| variables::resolve_structural(node, "config", report));
+    found
+        .as_ref()
+        .and_then(Mapping::of)
+        .ok_or(format!("`{part}` has no mapping `{id}`"))
 }
 
 fn endpoint(
     file: &Mapping,
-    (id, processors): &Way,
+    (id, processors): &ExportPath,
     report: &mut Report,
 ) -> Result<Mapping, String> {
     let mut settings = component(file, "exporters", id, report)?;
@@ -141,33 +151,40 @@ fn endpoint(
         place: &format!("exporter {id}"),
         settings,
     };
-    let (mut endpoint, mut changes) = (exporter.convert(auth, report), Changes::default());
+    let mut endpoint = exporter.convert(auth, report);
+    let mut changes = ProcessorEffects::default();
     let is_otlp = endpoint.get("protocol").is_some();
     for id in processors {
         // A chart may define the processor.
         let mut own = component(file, "processors", id, report).unwrap_or_default();
         if let Some(size) = own
             .take("send_batch_max_size")
-            .filter(|it| as_text(it) != Some("0"))
+            .filter(|node| as_text(node) != Some("0"))
         {
             endpoint.set_path(&["queue_config", "max_samples_per_send"], size);
         }
-        if own.texts("detectors").iter().any(|one| one == "system") {
+        if own.texts("detectors").iter().any(|text| text == "system") {
             let note = "set HOSTNAME to the collector's `host.name`, the same on all nodes";
             report.note(&format!("processor {id}"), note);
         }
         let has_start =
             own.text("strategy") == Some("start_time_metric") && own.entries().len() == 1;
-        match changes.clone().and(kind(id), &own) {
+        match changes.clone().with_processor(kind(id), &own) {
             Some(new) if is_otlp || new.resource.entries().is_empty() => changes = new,
-            _ if is_otlp && has_start => endpoint.append("start_time_metrics", vec![text(START)]),
+            _ if is_otlp && has_start => {
+                endpoint.append("start_time_metrics", vec![text(START_TIME_METRIC)])
+            }
             _ => otel_parts::report_processor(kind(id), &format!("processor {id}"), report),
         }
     }
-    changes.rules.extend(endpoint.take_list(RULES));
-    endpoint.append(RULES, changes.rules);
+    changes.rules.extend(endpoint.take_list(RULES_KEY));
+    endpoint.append(RULES_KEY, changes.rules);
     if is_otlp {
-        let mut rules = vec![set_label(matching(ADDRESS, LOCAL_HOSTS), ADDRESS, "")];
+        let mut rules = vec![set_label(
+            rule_matching(ADDRESS_ATTRIBUTE, LOCAL_HOSTS),
+            ADDRESS_ATTRIBUTE,
+            "",
+        )];
         rules.extend(changes.resource.take_list("relabel_configs"));
         changes.resource.append("relabel_configs", rules);
         endpoint.set("resource", changes.resource.into_node());
@@ -181,23 +198,21 @@ fn kind(id: &str) -> &str {
 }
 
 fn routes(file: &Mapping, report: &mut Report) -> Routes {
-    let (mut routes, all) = (
-        Routes::new(),
-        component(file, "service", "pipelines", report),
-    );
+    let mut routes = Routes::new();
+    let all = component(file, "service", "pipelines", report);
     for pipeline in all.unwrap_or_default().entries() {
         let parts = Mapping::of(&pipeline.node).unwrap_or_default();
         let ids = parts.texts("receivers").into_iter();
         let (scraping, others): (Vec<_>, Vec<_>) = ids.partition(|id| kind(id) == "prometheus");
         if scraping.is_empty() {
-            report.stays(COLLECTOR, &format!("pipeline {}", pipeline.key));
+            report.needs_old_agent(COLLECTOR, &format!("pipeline {}", pipeline.key));
             continue;
         }
         for id in others {
-            report.stays(COLLECTOR, &format!("receiver {id}"));
+            report.needs_old_agent(COLLECTOR, &format!("receiver {id}"));
         }
         for id in parts.texts("exporters") {
-            if otel_parts::takes_exporter(kind(&id), &format!("exporter {id}"), report) {
+            if otel_parts::check_exporter(kind(&id), &format!("exporter {id}"), report) {
                 let way = (id, parts.texts("processors"));
                 routes.entry(way).or_default().extend(scraping.clone());
             }
@@ -208,15 +223,16 @@ fn routes(file: &Mapping, report: &mut Report) -> Routes {
 
 /// Returns the receiver's Prometheus configuration.
 fn receiver(id: &str, mut settings: Mapping, has_allocator: bool, report: &mut Report) -> Mapping {
-    let (place, mut config) = (format!("receiver {id}"), settings.take_mapping("config"));
+    let place = format!("receiver {id}");
+    let mut config = settings.take_mapping("config");
     if settings.take("target_allocator").is_some() && !(has_allocator && id == "prometheus") {
         let advice = "add its jobs to `scrape_configs`, and its selectors to `kubernetes_monitors`; \
                       let --cluster.enabled share the targets";
-        report.lost(&format!("{place}: `target_allocator`"), advice);
+        report.not_converted(&format!("{place}: `target_allocator`"), advice);
     }
     settings.take("start_time_metric_regex");
-    if is(settings.take("use_start_time_metric").as_ref(), true) {
-        report.lost(
+    if is_boolean(settings.take("use_start_time_metric").as_ref(), true) {
+        report.not_converted(
             &format!("{place}: start times"),
             "set OTLP's `start_time_metrics`",
         );
@@ -224,11 +240,12 @@ fn receiver(id: &str, mut settings: Mapping, has_allocator: bool, report: &mut R
     if let Some(flag) = settings.take("report_extra_scrape_metrics") {
         config.set_path(&["global", "extra_scrape_metrics"], flag);
     }
-    otel_parts::report_rest(&place, &settings, report);
+    otel_parts::report_remaining_keys(&place, &settings, report);
     config
 }
 
-/// Gives a job its receiver's `global`, because the new file has only one for all.
+/// Copies the receiver's `global` settings into a job, because the new file has only one `global`
+/// for all receivers.
 fn inherit(job: &mut Mapping, global: &Mapping) {
     let ms = |node: &Node| ringscrape_config::parse_duration_ms(as_text(node)?);
     for entry in global.entries() {

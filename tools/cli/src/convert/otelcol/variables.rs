@@ -6,45 +6,51 @@ use crate::convert::tree::{absolute, as_text, text};
 use ringscrape_config::parse_with_references;
 use ringscrape_config::yaml::{Node, Value};
 
-/// The keys whose values decide the form of the new file, which is parsed before it is expanded.
-const OF_FORM: &str = "config scrape_configs static_configs targets labels external_labels headers \
+/// The keys whose values determine the structure of the new file. They cannot stay variables,
+/// because that file is parsed before it is expanded.
+const STRUCTURAL_KEYS: &str = "config scrape_configs static_configs targets labels external_labels headers \
     receivers processors exporters detectors enabled override add_metric_suffixes min_version \
     max_version authenticator action compression balancer_name";
-/// The keys that have a twin ending in `_file`.
-const WITH_FILE: [&str; 4] = ["username", "password", "credentials", "client_secret"];
+/// The keys that have a variant ending in `_file`.
+const KEYS_WITH_FILE_VARIANT: [&str; 4] = ["username", "password", "credentials", "client_secret"];
 
 /// Replaces the references that cannot wait until the new file is read, with values from this
 /// process' environment or from files.
-pub(super) fn settle(node: &mut Node, key: &str, report: &mut Report) {
-    let is_of_form = OF_FORM.split_whitespace().any(|known| known == key);
+pub(super) fn resolve_structural(node: &mut Node, key: &str, report: &mut Report) {
+    let is_structural = STRUCTURAL_KEYS.split_whitespace().any(|known| known == key);
     match &mut node.value {
-        Value::Text(text) if is_of_form && text.starts_with("${") => {
-            match value_now(text).map(|it| parse_with_references(&it)) {
+        Value::Text(text) if is_structural && text.starts_with("${") => {
+            match current_value(text).map(|current| parse_with_references(&current)) {
                 Some(Ok(new)) => {
                     report.note(&format!("`{key}`"), "its present value is written out");
                     *node = new;
                 }
-                _ => report.lost(&format!("`{key}`"), "give `convert` its variable or file"),
+                _ => {
+                    report.not_converted(&format!("`{key}`"), "give `convert` its variable or file")
+                }
             }
         }
         Value::Text(_) | Value::Null => {}
         Value::List(items) => {
             let key = if key == "targets" { "" } else { key };
-            items.iter_mut().for_each(|item| settle(item, key, report));
+            items
+                .iter_mut()
+                .for_each(|item| resolve_structural(item, key, report));
         }
         Value::Map(entries) => {
             for entry in entries {
-                entry.key = value_now(&entry.key).unwrap_or_else(|| entry.key.clone());
+                entry.key = current_value(&entry.key).unwrap_or_else(|| entry.key.clone());
                 if entry.key.contains("${") {
-                    report.lost(&format!("a key in `{key}`"), "write the variable's value");
+                    report
+                        .not_converted(&format!("a key in `{key}`"), "write the variable's value");
                 }
-                settle(&mut entry.node, &entry.key, report);
+                resolve_structural(&mut entry.node, &entry.key, report);
             }
         }
     }
 }
 
-fn value_now(text: &str) -> Option<String> {
+fn current_value(text: &str) -> Option<String> {
     let inner = text.strip_prefix("${")?.strip_suffix('}')?;
     if let Some(path) = inner.strip_prefix("file:") {
         return crate::convert::read_file(path.as_ref()).ok();
@@ -62,9 +68,10 @@ pub(super) fn rewrite(node: &mut Node, key: &str, report: &mut Report) {
         Value::List(items) => items.iter_mut().for_each(|item| rewrite(item, key, report)),
         Value::Map(entries) => {
             for entry in entries {
-                let path = as_text(&entry.node).and_then(|it| it.strip_prefix("${file:"));
-                if let Some(path) = path.and_then(|it| it.strip_suffix('}'))
-                    && WITH_FILE.contains(&&*entry.key)
+                let path =
+                    as_text(&entry.node).and_then(|reference| reference.strip_prefix("${file:"));
+                if let Some(path) = path.and_then(|rest| rest.strip_suffix('}'))
+                    && KEYS_WITH_FILE_VARIANT.contains(&&*entry.key)
                 {
                     entry.node = absolute(text(path));
                     entry.key += "_file";
@@ -82,7 +89,7 @@ pub(super) fn rewrite(node: &mut Node, key: &str, report: &mut Report) {
 
 fn rewritten(mut rest: &str, key: &str, report: &mut Report) -> String {
     if rest.contains("{{") {
-        report.lost(&format!("`{key}`"), "it is a template: fill it in first");
+        report.not_converted(&format!("`{key}`"), "it is a template: fill it in first");
     }
     let mut text = String::new();
     while let Some((before, after)) = rest.split_once('$') {
@@ -110,10 +117,10 @@ fn rewritten(mut rest: &str, key: &str, report: &mut Report) -> String {
         };
         let source = after
             .strip_prefix('{')
-            .and_then(|it| it.split('}').next()?.split_once(':'));
+            .and_then(|inner| inner.split('}').next()?.split_once(':'));
         if source.is_some_and(|(name, rest)| name != "env" && !rest.starts_with('-')) {
             let reason = "only references to the environment are expanded: write the value";
-            report.lost(&format!("`{key}`"), reason);
+            report.not_converted(&format!("`{key}`"), reason);
         }
         text.extend([before, new]);
         rest = &after[used..];

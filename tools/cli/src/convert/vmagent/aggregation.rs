@@ -22,16 +22,17 @@ const KEYS: [(&str, &str); 8] = [
 /// What separates the labels of `-remoteWrite.streamAggr.dropInputLabels` for one URL.
 const SEPARATOR: &str = "^^";
 
-/// The values of the common flags or of one URL's, by key.
-type Values = BTreeMap<&'static str, String>;
+/// The values of the common flags, or of the flags for one URL, by key.
+type FlagValues = BTreeMap<&'static str, String>;
 
-/// Call it before the flags of relabelling rules are taken.
+/// Converts the aggregation flags. Call this before the relabelling flags are removed from `flags`.
 pub(super) fn convert(
     endpoints: &mut [Mapping],
     flags: &mut Flags,
     report: &mut Report,
 ) -> Result<(), String> {
-    let (mut common, mut own) = (Values::new(), vec![Values::new(); endpoints.len()]);
+    let mut common = FlagValues::new();
+    let mut own = vec![FlagValues::new(); endpoints.len()];
     for (flag, key) in KEYS {
         let name = format!("streamAggr.{flag}");
         let value = match key {
@@ -60,7 +61,7 @@ pub(super) fn convert(
         for entry in common.entries().iter().chain(own.entries()) {
             match endpoint.get(&entry.key) {
                 None => endpoint.set(&entry.key, entry.node.clone()),
-                Some(_) => report.lost(
+                Some(_) => report.not_converted(
                     "-remoteWrite.streamAggr.* beside -streamAggr.*",
                     "results are not aggregated a second time: write one list of rules",
                 ),
@@ -77,7 +78,7 @@ fn is_set(value: &str) -> bool {
 /// The keys of an endpoint for one set of flags. `is_relabelled` says that vmagent applies
 /// relabelling rules before them.
 fn keys(
-    values: &Values,
+    values: &FlagValues,
     prefix: &str,
     is_relabelled: bool,
     report: &mut Report,
@@ -87,11 +88,11 @@ fn keys(
         None => Vec::new(),
     };
     if rules.is_empty() {
-        return Ok(of_raw_series(values, prefix, report));
+        return Ok(convert_deduplication(values, prefix, report));
     }
     let flag = format!("{prefix}config");
     match is_relabelled {
-        true => report.lost(
+        true => report.not_converted(
             &flag,
             "`write_relabel_configs` apply after aggregation, to results too: move the rules that \
              must come first to `metric_relabel_configs` or `input_relabel_configs`",
@@ -116,13 +117,14 @@ fn keys(
     let is_on = |key| values.get(key).is_some_and(|value| is_true(value));
     let raw = match is_on("drop_input") && !is_on("keep_input") {
         true => Mapping::default(),
-        false => of_raw_series(values, prefix, report),
+        false => convert_deduplication(values, prefix, report),
     };
     Ok(raw.with("aggregation", aggregation.into_node()))
 }
 
-/// vmagent's deduplication keeps one sample per interval of each series that it sends raw.
-fn of_raw_series(values: &Values, prefix: &str, report: &mut Report) -> Mapping {
+/// Converts vmagent's deduplication, which keeps one sample per interval of each series that is
+/// sent unaggregated.
+fn convert_deduplication(values: &FlagValues, prefix: &str, report: &mut Report) -> Mapping {
     let Some(interval) = values.get("dedup_interval") else {
         return Mapping::default();
     };
@@ -131,7 +133,7 @@ fn of_raw_series(values: &Values, prefix: &str, report: &mut Report) -> Mapping 
         "the first scrape of each interval is sent, where vmagent sends the last",
     );
     if values.contains_key("drop_input_labels") {
-        report.lost(
+        report.not_converted(
             &format!("{prefix}dropInputLabels"),
             "the series of several targets are not merged: scrape each target once",
         );

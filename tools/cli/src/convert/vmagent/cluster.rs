@@ -12,14 +12,15 @@ pub(super) fn convert(config: &mut Mapping, flags: &mut Flags, report: &mut Repo
     let mut count = |name: &str| match take(name).map(|value| value.parse::<u32>()) {
         Some(Ok(count)) => count,
         Some(Err(_)) => {
-            report.lost(&format!("-promscrape.cluster.{name}"), "it is no number");
+            report.not_converted(&format!("-promscrape.cluster.{name}"), "it is no number");
             1
         }
         None => 1,
     };
     let members = count("membersCount");
     let replicas = count("replicationFactor").min(members);
-    let (number, label) = (take("memberNum"), take("memberLabel"));
+    let number = take("memberNum");
+    let label = take("memberLabel");
     for unused in ["name", "memberURLTemplate"] {
         if take(unused).is_some() {
             report.not_needed(&format!("-promscrape.cluster.{unused}"));

@@ -54,7 +54,7 @@ const KEYS: &[(&str, &str, ToValue)] = &[
     ("maxDiskUsagePerURL", "queue_config.max_disk_usage", |value| TEXT(&size(value))),
 ];
 
-/// `config` has the jobs and `global`.
+/// Converts the flags to one endpoint per URL. `config` holds the converted jobs and `global`.
 pub(super) fn convert(
     flags: &mut Flags,
     config: &Mapping,
@@ -92,7 +92,7 @@ pub(super) fn convert(
         }
     }
     super::aggregation::convert(&mut endpoints, flags, report)?;
-    super::results::keep(&mut endpoints, config, report);
+    super::results::preserve_results(&mut endpoints, config, report);
     add_rules(&mut endpoints, flags, report)?;
     let endpoints = routing::convert(endpoints, flags, report)?;
     Ok(endpoints.into_iter().map(Mapping::into_node).collect())
@@ -102,7 +102,8 @@ fn add_header(endpoint: &mut Mapping, header: &str) -> Result<(), String> {
     let (name, value) = header
         .split_once(':')
         .ok_or("-remoteWrite.headers: expected `Name:value`")?;
-    let (name, value) = (name.trim(), value.trim());
+    let name = name.trim();
+    let value = value.trim();
     match value.split_once(' ') {
         Some((kind, credentials)) if name.eq_ignore_ascii_case("authorization") => {
             endpoint.set_path(&["authorization", "type"], text(kind));

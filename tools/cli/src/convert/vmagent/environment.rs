@@ -1,18 +1,19 @@
-//! Adds the flags that come from the environment (`-envflag.enable`), and decides which references
-//! in flags stay references.
+//! Adds the flags that come from the environment (`-envflag.enable`), and decides which variable
+//! references in flags are kept and which are resolved now.
 //!
 //! Source: VictoriaMetrics lib/envflag/envflag.go.
 
 use super::flags::{Flags, split_array};
-use super::variables::{self, may_be_secret, names, reference, value_of};
+use super::variables::{self, may_be_secret, reference, referenced_names, value_of};
 use crate::convert::report::Report;
 
-/// How the names of vmagent's flags begin. Other variables are not flags.
-const FLAG_STARTS: &str = "promscrape. remoteWrite. streamAggr. pushmetrics. httpAuth. \
+/// The prefixes of vmagent's flag names. Other environment variables are not flags.
+const FLAG_PREFIXES: &str = "promscrape. remoteWrite. streamAggr. pushmetrics. httpAuth. \
     httpListenAddr http.pathPrefix logger memory. enableM maxIngestionRate maxLabel graphiteListen \
     influxListen opentsdbListen opentsdbHTTPListen kafka. gcp. usePromCompatibleNaming tls";
 
-/// The flags that are written into the file as texts, and are no secrets by their names.
+/// The flags whose values are written into the file as strings, and whose names do not suggest a
+/// secret.
 const TEXT_FLAGS: [&str; 10] = [
     "remoteWrite.url",
     "remoteWrite.proxyURL",
@@ -32,13 +33,13 @@ pub(super) fn apply(flags: &mut Flags, report: &mut Report) {
         add_flags(flags, &variables::resolve(&prefix, report), report);
     }
     for (name, value) in flags.values_mut() {
-        if names(value).next().is_some() {
-            *value = settle(name, value, report);
+        if referenced_names(value).next().is_some() {
+            *value = keep_or_resolve_references(name, value, report);
         }
     }
 }
 
-/// The command line wins over the environment.
+/// Adds the flags that are set by environment variables. The command line takes precedence.
 fn add_flags(flags: &mut Flags, prefix: &str, report: &mut Report) {
     let text = |text: std::ffi::OsString| text.into_string().ok();
     let all = std::env::vars_os().filter_map(|(name, value)| text(name).zip(text(value)));
@@ -47,7 +48,9 @@ fn add_flags(flags: &mut Flags, prefix: &str, report: &mut Report) {
     for (variable, value) in all {
         let name = variable.strip_prefix(prefix).unwrap_or_default();
         let name = name.replace('_', ".");
-        let is_flag = FLAG_STARTS.split(' ').any(|start| name.starts_with(start));
+        let is_flag = FLAG_PREFIXES
+            .split(' ')
+            .any(|start| name.starts_with(start));
         if !is_flag || flags.remaining().any(|given| given == name) {
             continue;
         }
@@ -56,7 +59,7 @@ fn add_flags(flags: &mut Flags, prefix: &str, report: &mut Report) {
         } else {
             let what = format!("environment variable {variable}");
             report.note(&what, &format!("its current value is taken for -{name}"));
-            flags.push(name, variables::mark(&value));
+            flags.push(name, variables::mark_references(&value));
         }
     }
 }
@@ -68,17 +71,18 @@ fn is_secret(flag: &str, value: &str) -> bool {
         || (ends(&[".url", "proxyURL"]) && value.contains(['@', '?']))
 }
 
-/// Keeps the references in a flag's value if each stands for a part of one text.
-fn settle(name: &str, marked: &str, report: &mut Report) -> String {
+/// Keeps the variable references in a flag's value if each lies within one string of the new file.
+/// Otherwise resolves them or, for secrets, splits them into one variable per string.
+fn keep_or_resolve_references(name: &str, marked: &str, report: &mut Report) -> String {
     let current = variables::replace(marked, value_of);
     let is_secret = is_secret(name, &current);
     if !is_secret && !TEXT_FLAGS.contains(&name) {
         return variables::resolve(marked, report);
     }
     let shape =
-        |value: &str| Vec::from_iter(texts(name, value).into_iter().map(|(start, _)| start));
+        |value: &str| Vec::from_iter(split_value(name, value).into_iter().map(|(start, _)| start));
     let is_label = name == "remoteWrite.label";
-    // A label is set by a rule, which would take a `$` for a group.
+    // A label is set by a relabelling rule, which would read a `$` as a capture group.
     let has_dollar = is_label && current.matches('$').count() > marked.matches('$').count();
     if shape(marked) == shape(&current) && !has_dollar {
         return marked.to_owned();
@@ -86,9 +90,10 @@ fn settle(name: &str, marked: &str, report: &mut Report) -> String {
     if !is_secret || is_label {
         return variables::resolve(marked, report);
     }
-    let variable = names(marked).next().unwrap_or_default();
-    let (mut value, mut count) = (String::new(), 0);
-    for (start, secret) in texts(name, &current) {
+    let variable = referenced_names(marked).next().unwrap_or_default();
+    let mut value = String::new();
+    let mut count = 0;
+    for (start, secret) in split_value(name, &current) {
         value += &start;
         if !secret.is_empty() {
             count += 1;
@@ -99,13 +104,13 @@ fn settle(name: &str, marked: &str, report: &mut Report) -> String {
         "its variable holds more than one secret text: set {variable}_1 to the first, and so on, \
          as the file has them"
     );
-    report.lost(&format!("-{name}"), &advice);
+    report.not_converted(&format!("-{name}"), &advice);
     value
 }
 
-/// Splits a flag's value into the texts that keys of the file get. Each comes after what the
-/// conversion has to read: separators, and the name of a label or header.
-fn texts(name: &str, value: &str) -> Vec<(String, String)> {
+/// Splits a flag's value into pairs of a prefix that the conversion has to interpret (separators,
+/// and the name of a label or header) and a string that is copied to the new file.
+fn split_value(name: &str, value: &str) -> Vec<(String, String)> {
     let mut found = Vec::new();
     for (index, item) in split_array(value).iter().enumerate() {
         let mut separator = if index == 0 { "" } else { "," };

@@ -13,8 +13,8 @@ use std::path::Path;
 /// rules before a job's own.
 const RULE_KEYS: [&str; 2] = ["relabel_configs", "metric_relabel_configs"];
 
-/// The keys of `global` with which targets and series are those of vmagent.
-const SAME_SERIES: [&str; 7] = [
+/// The keys of `global` that make targets and series the same as in vmagent.
+const VMAGENT_COMPATIBILITY_KEYS: [&str; 7] = [
     "bounds_as_exposed",
     "lenient_parsing",
     "lenient_targets",
@@ -35,7 +35,7 @@ const DURATION_KEYS: [&str; 4] = [
 const TEXT_FORMAT: &str = "PrometheusText0.0.4";
 
 /// Target labels that only vmagent acts on.
-const LOST_LABELS: [&str; 4] = [
+const VMAGENT_ONLY_LABELS: [&str; 4] = [
     "__label_limit__",
     "__max_scrape_size__",
     "__sample_limit__",
@@ -71,7 +71,7 @@ pub(super) fn convert(flags: &mut Flags, report: &mut Report) -> Result<Mapping,
         let found = as_text(&pattern).map(|pattern| files_matching(&folder.join(pattern)));
         let what = format!("`scrape_config_files` in line {}", pattern.at.line);
         match found.as_deref() {
-            None | Some([]) => report.lost(&what, "no file matches"),
+            None | Some([]) => report.not_converted(&what, "no file matches"),
             Some(_) => report.note(&what, "its jobs are copied into this file"),
         }
         for included in found.unwrap_or_default() {
@@ -92,7 +92,7 @@ pub(super) fn convert(flags: &mut Flags, report: &mut Report) -> Result<Mapping,
         );
     }
     if nodes.is_empty() {
-        report.lost(&path, "it has no jobs");
+        report.not_converted(&path, "it has no jobs");
     }
     let mut jobs = Vec::new();
     for node in &nodes {
@@ -121,7 +121,7 @@ fn convert_global(global: &mut Mapping, flags: &mut Flags, report: &mut Report) 
         }
     }
     global.set("scrape_protocols", list(vec![text(TEXT_FORMAT)]));
-    for key in SAME_SERIES {
+    for key in VMAGENT_COMPATIBILITY_KEYS {
         global.set(key, text("true"));
     }
     if flags.take_switch("promscrape.noStaleMarkers") {
@@ -143,7 +143,7 @@ fn convert_global(global: &mut Mapping, flags: &mut Flags, report: &mut Report) 
 }
 
 fn convert_job(mut job: Mapping, global: &Mapping, report: &mut Report) -> Mapping {
-    let name = variables::shown(job.text("job_name").unwrap_or_default());
+    let name = variables::as_written(job.text("job_name").unwrap_or_default());
     let place = |key: &str| format!("`{key}` of job {name:?}");
     job.set_default("honor_timestamps", "false");
     // vmagent ignores the `Content-Type` of a response, so set a fallback protocol to accept the
@@ -174,7 +174,7 @@ fn convert_job(mut job: Mapping, global: &Mapping, report: &mut Report) -> Mappi
                 convert_authorization(&mut job, value.trim(), &mut headers);
             }
             Some((name, value)) => headers.append(name.trim(), vec![text(value.trim())]),
-            None => report.lost(&place("headers"), "a header is not `Name: value`"),
+            None => report.not_converted(&place("headers"), "a header is not `Name: value`"),
         }
     }
     for header in headers.entries() {
@@ -191,8 +191,11 @@ fn convert_job(mut job: Mapping, global: &Mapping, report: &mut Report) -> Mappi
         job.append("kubernetes_sd_configs", vec![convert_roles(source)]);
     }
     let written = yaml_text(&job.clone().into_node());
-    for label in LOST_LABELS.iter().filter(|label| written.contains(**label)) {
-        report.lost(&place(label), "this target label has no effect");
+    for label in VMAGENT_ONLY_LABELS
+        .iter()
+        .filter(|label| written.contains(**label))
+    {
+        report.not_converted(&place(label), "this target label has no effect");
     }
     if written.contains("__meta_filepath") {
         report.note(
@@ -203,8 +206,8 @@ fn convert_job(mut job: Mapping, global: &Mapping, report: &mut Report) -> Mappi
     job
 }
 
-/// Converts a header `Authorization`, over which the job's other credentials win. One without a
-/// type stays in `headers`, where it is refused.
+/// Converts an `Authorization` header. The job's other credentials take precedence over it. A
+/// header without a scheme stays in `headers`, where the configuration parser rejects it.
 fn convert_authorization(job: &mut Mapping, value: &str, headers: &mut Mapping) {
     let keys = [
         "authorization",
@@ -264,7 +267,7 @@ fn convert_roles(node: Node) -> Node {
     entry.into_node()
 }
 
-/// A negative limit turns it off in vmagent, as 0 does here.
+/// Converts the series limit. A negative value disables it in vmagent, as 0 does in ringscrape.
 fn convert_series_limit(section: &mut Mapping, place: &str, report: &mut Report) {
     match section
         .text("series_limit")
@@ -313,7 +316,7 @@ fn apply_flags(jobs: &mut [Mapping], flags: &mut Flags) {
                 if has_role
                     && source
                         .get("attach_metadata")
-                        .and_then(|own| own.child(key))
+                        .and_then(|node| node.child(key))
                         .is_none()
                 {
                     source.set_path(&["attach_metadata", key], text("true"));

@@ -7,8 +7,8 @@ use crate::convert::report::Report;
 use ringscrape_config::yaml::{self, Value};
 use std::path::Path;
 
-/// How the flags begin that affect neither targets nor receivers.
-const NOT_NEEDED: &str = "blockcache. cacheExpireDuration denyQueryTracing enableMetadata \
+/// The prefixes of flags that affect neither targets nor receivers.
+const NOT_NEEDED_PREFIXES: &str = "blockcache. cacheExpireDuration denyQueryTracing enableMetadata \
     enableTCP6 eula filestream. fs. http. internString license logger memory. metrics. \
     prevCacheRemovalPercent promscrape.config.strictParse promscrape.consul.waitTime \
     promscrape.discovery. promscrape.dropOriginalLabels promscrape.kubernetes.apiServerTimeout \
@@ -18,12 +18,12 @@ const NOT_NEEDED: &str = "blockcache. cacheExpireDuration denyQueryTracing enabl
     remoteWrite.maxMetadataPerBlock remoteWrite.showURL remoteWrite.tlsHandshakeTimeout \
     remoteWrite.vmProtoCompressLevel secret.flags sortLabels";
 
-/// How the flags begin that only tune how vmagent takes pushed metrics.
-const OF_PUSHES: &str = "csv datadog. enableMultitenan graphite import. influx insert. \
+/// The prefixes of flags that only tune how vmagent accepts pushed metrics.
+const PUSH_FLAG_PREFIXES: &str = "csv datadog. enableMultitenan graphite import. influx insert. \
     maxConcurrentInserts maxInsertRequestSize newrelic. opentelemetry. opentsdb zabbixconnector.";
 
 /// The flags that make vmagent drop samples instead of writing them to disk.
-const WITHOUT_DISK: [&str; 2] = [
+const DISKLESS_FLAGS: [&str; 2] = [
     "remoteWrite.disableOnDiskQueue",
     "remoteWrite.dropSamplesOnOverload",
 ];
@@ -39,7 +39,7 @@ const ADVICE: &[(&str, &str)] = &[
     ("lySeries", "limit series with `series_limit` or `series_budget`"),
 ];
 
-/// Removes the flags that name files of aggregation rules, if those have no rules.
+/// Removes the flags that name aggregation files, if those files contain no rules.
 pub(super) fn drop_empty_aggregations(flags: &mut Flags, report: &mut Report) {
     let is_empty = |path: &String| {
         let root = read_file(Path::new(path)).map(|text| yaml::parse(&text));
@@ -71,21 +71,24 @@ pub(super) fn report(flags: &Flags, report: &mut Report) {
             ["", "false", "0s"].contains(&value.as_str())
                 || (value == "0" && name != "remoteWrite.roundDigits")
         };
-        if is_in(NOT_NEEDED) || flags.array(name).iter().all(is_off) {
+        if is_in(NOT_NEEDED_PREFIXES) || flags.array(name).iter().all(is_off) {
             report.not_needed(&flag);
-        } else if is_in(OF_PUSHES) && !name.ends_with("ListenAddr") {
+        } else if is_in(PUSH_FLAG_PREFIXES) && !name.ends_with("ListenAddr") {
             report.note(
                 &flag,
                 "it is about pushed metrics, which ringscrape takes only by remote write at /api/v1/write",
             );
-        } else if WITHOUT_DISK.contains(&name) {
+        } else if DISKLESS_FLAGS.contains(&name) {
             report.note(
                 &flag,
                 "samples wait on disk; --storage.retention-bytes bounds them",
             );
         } else {
             let advice = ADVICE.iter().find(|(part, _)| flag.contains(part));
-            report.lost(&flag, advice.map_or("there is no equivalent", |one| one.1));
+            report.not_converted(
+                &flag,
+                advice.map_or("there is no equivalent", |(_, text)| *text),
+            );
         }
     }
 }

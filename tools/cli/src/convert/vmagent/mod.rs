@@ -21,7 +21,10 @@ use super::tree::Mapping;
 use flags::Flags;
 
 pub(super) fn convert(words: &[String], report: &mut Report) -> Result<Mapping, String> {
-    let words: Vec<String> = words.iter().map(|word| variables::mark(word)).collect();
+    let words: Vec<String> = words
+        .iter()
+        .map(|word| variables::mark_references(word))
+        .collect();
     let mut flags = Flags::parse(&words)?;
     environment::apply(&mut flags, report);
     leftovers::drop_empty_aggregations(&mut flags, report);

@@ -33,7 +33,7 @@ fn convert_rule(given: &Mapping) -> Mapping {
         .to_ascii_lowercase();
     let replacement = rule.text("replacement").unwrap_or("$1");
     let alternatives = rule.list("regex");
-    // vmagent gives an expression that matches everything a group.
+    // vmagent adds a capture group to an expression that matches everything.
     let lacks_group = alternatives.iter().filter_map(as_text).any(|regex| {
         regex.contains(".*") && !regex.contains("(.*)") && !regex.contains(char::is_alphanumeric)
     });

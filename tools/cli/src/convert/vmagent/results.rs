@@ -1,18 +1,20 @@
-//! Makes converted aggregation rules give vmagent's results, or names those that cannot.
+//! Adjusts converted aggregation rules so that they produce the same series as in vmagent, and
+//! reports the rules for which that is impossible.
 //!
 //! vmagent's rules see the external labels, and all series that relabelling has made equal.
 
 use crate::convert::report::Report;
-use crate::convert::tree::{Mapping, as_text, matching, set_label};
+use crate::convert::tree::{Mapping, as_text, rule_matching, set_label};
 use ringscrape_config::yaml::{Node, Value};
 use ringscrape_model::relabel::shaping::{AggregationRule, Output};
 use ringscrape_model::selector::Selector;
 
-/// Call it before the endpoints get other `write_relabel_configs`.
-pub(super) fn keep(endpoints: &mut [Mapping], config: &Mapping, report: &mut Report) {
+/// Adjusts the aggregation of each endpoint. Call this before the endpoints get other
+/// `write_relabel_configs`.
+pub(super) fn preserve_results(endpoints: &mut [Mapping], config: &Mapping, report: &mut Report) {
     let labels = config
         .get("global")
-        .and_then(|own| own.child("external_labels"));
+        .and_then(|node| node.child("external_labels"));
     let labels = labels.and_then(Mapping::of).unwrap_or_default();
     let mut has_rules = false;
     for endpoint in endpoints {
@@ -29,7 +31,9 @@ pub(super) fn keep(endpoints: &mut [Mapping], config: &Mapping, report: &mut Rep
             for label in labels.entries() {
                 match without_label(&rule, &label.key) {
                     Ok(more) => endpoint.append("write_relabel_configs", Vec::from_iter(more)),
-                    Err(reason) => report.lost(&format!("aggregation rule {name}"), &reason),
+                    Err(reason) => {
+                        report.not_converted(&format!("aggregation rule {name}"), &reason)
+                    }
                 }
             }
             has_rules = true;
@@ -41,9 +45,9 @@ pub(super) fn keep(endpoints: &mut [Mapping], config: &Mapping, report: &mut Rep
         if rules
             .iter()
             .filter_map(Mapping::of)
-            .any(|rule| may_merge(&rule))
+            .any(|rule| may_merge_series(&rule))
         {
-            report.lost(
+            report.not_converted(
                 &format!(
                     "aggregation of job {}",
                     job.text("job_name").unwrap_or_default()
@@ -55,10 +59,12 @@ pub(super) fn keep(endpoints: &mut [Mapping], config: &Mapping, report: &mut Rep
     }
 }
 
-/// The relabelling step that takes an external label from a rule's results, if vmagent's lack it.
+/// The relabelling step that removes an external label from a rule's output, if vmagent's output
+/// does not have that label.
 fn without_label(rule: &Mapping, label: &str) -> Result<Option<Node>, String> {
-    let selectors = texts(rule, "match");
-    let is_matched = |text: &String| Selector::parse(text).is_ok_and(|own| own.reads(label));
+    let selectors = sorted_texts(rule, "match");
+    let is_matched =
+        |text: &String| Selector::parse(text).is_ok_and(|selector| selector.reads(label));
     let relabels = |key| rule.get(key).is_some_and(|node| mentions(node, label));
     if selectors.iter().any(is_matched)
         || relabels("input_relabel_configs")
@@ -71,13 +77,13 @@ fn without_label(rule: &Mapping, label: &str) -> Result<Option<Node>, String> {
     }
     let names = AggregationRule {
         interval_text: rule.text("interval").unwrap_or_default().to_owned(),
-        by: texts(rule, "by"),
-        without: texts(rule, "without"),
+        by: sorted_texts(rule, "by"),
+        without: sorted_texts(rule, "without"),
         ..AggregationRule::default()
     };
-    let has = |names: &[String]| names.iter().any(|own| own == label);
+    let has = |names: &[String]| names.iter().any(|name| name == label);
     let is_grouped_by = (names.by.is_empty() || has(&names.by)) && !has(&names.without);
-    if is_grouped_by && !has(&texts(rule, "drop_input_labels")) {
+    if is_grouped_by && !has(&sorted_texts(rule, "drop_input_labels")) {
         return Ok(None);
     }
     let keeps_names = rule.text("keep_metric_names") == Some("true");
@@ -90,18 +96,19 @@ fn without_label(rule: &Mapping, label: &str) -> Result<Option<Node>, String> {
     }
     let suffix = names.result_name("", Output::Sum);
     let start = regex_syntax::escape(suffix.trim_end_matches(Output::Sum.name()));
-    let outputs = texts(rule, "outputs");
-    let outputs = Vec::from_iter(outputs.iter().filter_map(|own| own.split('(').next()));
-    let of_rule = matching("__name__", &format!(".*{start}({})", outputs.join("|")));
+    let outputs = sorted_texts(rule, "outputs");
+    let outputs = Vec::from_iter(outputs.iter().filter_map(|output| output.split('(').next()));
+    let of_rule = rule_matching("__name__", &format!(".*{start}({})", outputs.join("|")));
     Ok(Some(set_label(of_rule, label, "")))
 }
 
 /// The texts of a list, sorted.
-fn texts(rule: &Mapping, key: &str) -> Vec<String> {
-    let mut texts = Vec::from_iter(rule.list(key).iter().filter_map(as_text).map(str::to_owned));
-    texts.sort_unstable();
-    texts.dedup();
-    texts
+fn sorted_texts(rule: &Mapping, key: &str) -> Vec<String> {
+    let mut sorted_texts =
+        Vec::from_iter(rule.list(key).iter().filter_map(as_text).map(str::to_owned));
+    sorted_texts.sort_unstable();
+    sorted_texts.dedup();
+    sorted_texts
 }
 
 fn mentions(node: &Node, label: &str) -> bool {
@@ -115,9 +122,13 @@ fn mentions(node: &Node, label: &str) -> bool {
 }
 
 /// Whether a relabelling step removes or rewrites a label that may tell series apart.
-fn may_merge(step: &Mapping) -> bool {
+fn may_merge_series(step: &Mapping) -> bool {
     let action = step.text("action").unwrap_or_default().to_lowercase();
-    let is_source = |label| texts(step, "source_labels").iter().any(|own| own == label);
+    let is_source = |label| {
+        sorted_texts(step, "source_labels")
+            .iter()
+            .any(|source| source == label)
+    };
     let is_rewritten = |label| label != "__name__" && is_source(label);
     ["labeldrop", "labelkeep"].contains(&&*action)
         || step.text("replacement") == Some("")

@@ -7,7 +7,8 @@ use ringscrape_config::yaml::{Entry, Node, Value};
 
 const SHARDING: &str = "-remoteWrite.shardByURL";
 
-/// Takes an otherwise complete entry for each URL. With sharding it joins them into one.
+/// Converts the flags, given an otherwise complete endpoint for each URL. With sharding, the
+/// endpoints are merged into one.
 pub(super) fn convert(
     mut endpoints: Vec<Mapping>,
     flags: &mut Flags,
@@ -33,7 +34,7 @@ pub(super) fn convert(
     {
         let reason = "the URLs differ in other settings, so each gets all series: make them \
                       agree, and list them under `urls`";
-        report.lost(SHARDING, reason);
+        report.not_converted(SHARDING, reason);
         return Ok(endpoints);
     }
     let note = "the hash differs, so most series move to another URL once; a histogram's series \
@@ -88,5 +89,7 @@ fn is_same(a: &Node, b: &Node) -> bool {
 }
 
 fn number(flag: &str, value: &str) -> Result<i64, String> {
-    (value.parse()).map_err(|_| format!("-remoteWrite.{flag}: expected a whole number"))
+    value
+        .parse()
+        .map_err(|_| format!("-remoteWrite.{flag}: expected a whole number"))
 }

@@ -9,8 +9,8 @@ use crate::convert::tree::Mapping;
 use ringscrape_config::has_references;
 use ringscrape_config::yaml::{Node, Value};
 
-const OPEN: char = '\u{f8e0}';
-const CLOSE: char = '\u{f8e1}';
+const REFERENCE_OPEN: char = '\u{f8e0}';
+const REFERENCE_CLOSE: char = '\u{f8e1}';
 
 /// Parts of the names of flags, keys and variables that hold secrets, in lower case.
 const SECRET_WORDS: [&str; 8] = [
@@ -25,7 +25,7 @@ const SECRET_WORDS: [&str; 8] = [
 ];
 
 pub(super) fn reference(name: &str) -> String {
-    format!("{OPEN}{name}{CLOSE}")
+    format!("{REFERENCE_OPEN}{name}{REFERENCE_CLOSE}")
 }
 
 pub(super) fn value_of(name: &str) -> Option<String> {
@@ -38,7 +38,7 @@ pub(super) fn may_be_secret(text: &str) -> bool {
 }
 
 /// Marks each `%{NAME}`.
-pub(super) fn mark(mut text: &str) -> String {
+pub(super) fn mark_references(mut text: &str) -> String {
     let mut marked = String::new();
     while let Some((before, after)) = text.split_once("%{") {
         marked.push_str(before);
@@ -46,44 +46,50 @@ pub(super) fn mark(mut text: &str) -> String {
             after.trim_start_matches(|c: char| c.is_ascii_alphanumeric() || "_-.".contains(c));
         let (name, rest) = after.split_at(after.len() - name.len());
         match rest.strip_prefix('}').filter(|_| !name.is_empty()) {
-            Some(rest) => (marked, text) = (marked + &reference(name), rest),
-            None => (marked, text) = (marked + "%{", after),
+            Some(rest) => {
+                marked = marked + &reference(name);
+                text = rest;
+            }
+            None => {
+                marked += "%{";
+                text = after;
+            }
         }
     }
     marked + text
 }
 
 /// The names in the references of a marked text.
-pub(super) fn names(text: &str) -> impl Iterator<Item = &str> {
-    let parts = text.split(OPEN).skip(1);
-    parts.filter_map(|part| Some(part.split_once(CLOSE)?.0))
+pub(super) fn referenced_names(text: &str) -> impl Iterator<Item = &str> {
+    let parts = text.split(REFERENCE_OPEN).skip(1);
+    parts.filter_map(|part| Some(part.split_once(REFERENCE_CLOSE)?.0))
 }
 
 /// Replaces the references for which `by` returns a text.
 pub(super) fn replace(text: &str, mut by: impl FnMut(&str) -> Option<String>) -> String {
-    let mut parts = text.split(OPEN);
+    let mut parts = text.split(REFERENCE_OPEN);
     let mut out = parts.next().unwrap_or_default().to_owned();
     for part in parts {
-        match part.split_once(CLOSE) {
+        match part.split_once(REFERENCE_CLOSE) {
             Some((name, rest)) => out = out + &by(name).unwrap_or_else(|| reference(name)) + rest,
-            None => out = out + OPEN.encode_utf8(&mut [0; 4]) + part,
+            None => out = out + REFERENCE_OPEN.encode_utf8(&mut [0; 4]) + part,
         }
     }
     out
 }
 
 /// A marked text as it was written, for a message.
-pub(super) fn shown(text: &str) -> String {
+pub(super) fn as_written(text: &str) -> String {
     replace(text, |name| Some(format!("%{{{name}}}")))
 }
 
-/// Replaces the references in a text that the conversion has to read, and that is no secret. A
-/// variable that is not set is reported, and becomes `UNSET_NAME`.
+/// Replaces the references in a non-secret text that the conversion has to interpret. A variable
+/// that is not set is reported, and becomes `UNSET_NAME`.
 pub(super) fn resolve(text: &str, report: &mut Report) -> String {
     replace(text, |name| {
         let what = format!("%{{{name}}}");
         let Some(value) = value_of(name) else {
-            report.lost(&what, "set this environment variable, and convert again");
+            report.not_converted(&what, "set this environment variable, and convert again");
             return Some(format!("UNSET_{name}"));
         };
         report.note(
@@ -100,7 +106,7 @@ pub(super) fn finish(config: Mapping, report: &mut Report) -> Mapping {
     // A `${NAME}` that is text to vmagent must stay text.
     let mut is_used = has_references(&root);
     for_each_text(&mut root, ("", ""), &mut |text, _| {
-        is_used |= names(text).next().is_some();
+        is_used |= referenced_names(text).next().is_some();
     });
     if is_used {
         report.run_flag(EXPAND_ENV);
@@ -109,7 +115,9 @@ pub(super) fn finish(config: Mapping, report: &mut Report) -> Mapping {
             if section != "external_labels" {
                 *text = escape(text, regex);
             }
-            *text = replace(text, |name| Some(format!("${{{}}}", allowed(name, report))));
+            *text = replace(text, |name| {
+                Some(format!("${{{}}}", valid_variable_name(name, report)))
+            });
         });
     }
     Mapping::of(&root).unwrap_or_default()
@@ -128,7 +136,9 @@ fn for_each_text(
     match &mut node.value {
         Value::Null => {}
         Value::Text(text) => visit(text, place),
-        Value::List(items) => (items.iter_mut()).for_each(|item| for_each_text(item, place, visit)),
+        Value::List(items) => items
+            .iter_mut()
+            .for_each(|item| for_each_text(item, place, visit)),
         Value::Map(entries) => {
             for entry in entries {
                 let is_text = matches!(entry.node.value, Value::Text(_));
@@ -152,17 +162,17 @@ fn escape(text: &str, regex: &str) -> String {
     out
 }
 
-/// The name under which a variable can be referred to.
-fn allowed(name: &str, report: &mut Report) -> String {
+/// Turns a variable's name into one that `${NAME}` accepts, and reports it if that differs.
+fn valid_variable_name(name: &str, report: &mut Report) -> String {
     let start = if name.starts_with(|c: char| c.is_ascii_digit()) {
         "_"
     } else {
         ""
     };
-    let allowed = start.to_owned() + &name.replace(['-', '.'], "_");
-    if allowed != name {
-        let advice = format!("this name is not allowed: set {allowed} to its value");
-        report.lost(&format!("%{{{name}}}"), &advice);
+    let valid_variable_name = start.to_owned() + &name.replace(['-', '.'], "_");
+    if valid_variable_name != name {
+        let advice = format!("this name is not allowed: set {valid_variable_name} to its value");
+        report.not_converted(&format!("%{{{name}}}"), &advice);
     }
-    allowed
+    valid_variable_name
 }

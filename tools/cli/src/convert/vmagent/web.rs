@@ -1,4 +1,5 @@
-//! Keeps vmagent's port, reload and receiver, and turns the pushes of its own metrics into a job.
+//! Converts vmagent's listen address, reload route and remote-write receiver, and turns the pushing
+//! of its own metrics into a job.
 
 use super::flags::{Flags, duration, is_true};
 use super::variables;
@@ -10,7 +11,8 @@ const ADDRESS_DEFAULT: &str = ":8429";
 
 pub(super) fn convert(config: &mut Mapping, flags: &mut Flags, report: &mut Report) {
     let is_given = |name: &str| flags.array(name).iter().any(|value| !value.is_empty());
-    // These are reported as lost. What they have closed must not be opened.
+    // Authentication and TLS are reported as not converted. Routes that they protected must not
+    // become open to all.
     let is_guarded =
         is_given("httpAuth.username") || flags.array("tls").iter().any(|on| is_true(on));
     let may_reload = !is_guarded && !is_given("reloadAuthKey");
@@ -32,14 +34,18 @@ pub(super) fn convert(config: &mut Mapping, flags: &mut Flags, report: &mut Repo
     if may_reload && !addresses.is_empty() {
         report.run_flag("--web.enable-reload");
     }
-    convert_receiver(config, (is_guarded, !addresses.is_empty()), report);
+    convert_receiver(config, is_guarded, !addresses.is_empty(), report);
     let prefix = flags.take("http.pathPrefix").unwrap_or_default();
     if !prefix.is_empty() {
         report.run_flag(&format!("--web.route-prefix={prefix}"));
     }
     let address = addresses.first().map_or(":9095", String::as_str);
-    let job = own_job(address, &prefix, flags, report);
-    if (flags.take_array("pushmetrics.url").iter()).any(|url| !url.is_empty()) {
+    let job = self_scrape_job(address, &prefix, flags, report);
+    if flags
+        .take_array("pushmetrics.url")
+        .iter()
+        .any(|url| !url.is_empty())
+    {
         config.append("scrape_configs", vec![job.into_node()]);
         report.note(
             "-pushmetrics.url",
@@ -49,8 +55,9 @@ pub(super) fn convert(config: &mut Mapping, flags: &mut Flags, report: &mut Repo
     }
 }
 
-/// vmagent always takes pushes, and its flags do not tell whether anything pushes.
-fn convert_receiver(config: &Mapping, (is_guarded, listens): (bool, bool), report: &mut Report) {
+/// Converts the remote-write receiver. vmagent always accepts pushes, and its flags do not show
+/// whether anything pushes to it.
+fn convert_receiver(config: &Mapping, is_guarded: bool, listens: bool, report: &mut Report) {
     let flag = "--web.enable-remote-write-receiver";
     if listens && is_guarded {
         let note = format!("if anything pushes, add {flag} once --web.config.file guards the port");
@@ -70,7 +77,7 @@ fn convert_receiver(config: &Mapping, (is_guarded, listens): (bool, bool), repor
         }
         if config
             .get("global")
-            .is_some_and(|own| own.child("external_labels").is_some())
+            .is_some_and(|node| node.child("external_labels").is_some())
         {
             report.note(
                 "/api/v1/write",
@@ -81,7 +88,7 @@ fn convert_receiver(config: &Mapping, (is_guarded, listens): (bool, bool), repor
 }
 
 /// The job with which each node scrapes itself at `address`.
-fn own_job(address: &str, prefix: &str, flags: &mut Flags, report: &mut Report) -> Mapping {
+fn self_scrape_job(address: &str, prefix: &str, flags: &mut Flags, report: &mut Report) -> Mapping {
     for name in ["pushmetrics.header", "pushmetrics.disableCompression"] {
         if !flags.take_array(name).is_empty() {
             report.not_needed(&format!("-{name}"));
@@ -93,7 +100,9 @@ fn own_job(address: &str, prefix: &str, flags: &mut Flags, report: &mut Report) 
         match label.split_once('=') {
             Some((name, value)) => labels.set(name.trim(), text(value.trim().trim_matches('"'))),
             None if label.is_empty() => {}
-            None => report.lost("-pushmetrics.extraLabel", "a label is not `name=\"value\"`"),
+            None => {
+                report.not_converted("-pushmetrics.extraLabel", "a label is not `name=\"value\"`")
+            }
         }
     }
     let target = match address.rsplit_once(':') {

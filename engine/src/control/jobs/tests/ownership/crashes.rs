@@ -8,7 +8,9 @@ use super::*;
 fn what_was_to_move_to_a_node_that_died_is_missed_since_then() {
     let (mut a, mut b, mut views) = two_nodes();
     let c = Node::new("c", 0, 3_000);
-    let (of_a, of_b, of_c) = (a.versions(), b.versions(), c.versions());
+    let of_a = a.versions();
+    let of_b = b.versions();
+    let of_c = c.versions();
     let two = views[0].1.clone();
     let three = view(&[("a", &of_a), ("b", &of_b), ("c", &of_c)]);
     views.push((10_000, three.clone()));
@@ -43,7 +45,9 @@ fn what_was_to_move_to_a_node_that_died_is_missed_since_then() {
 fn a_crash_moves_only_the_crashed_nodes_targets() {
     let (mut a, mut b, mut views) = two_nodes();
     let c = Node::new("c", 0, 3_000);
-    let (of_a, of_b, of_c) = (a.versions(), b.versions(), c.versions());
+    let of_a = a.versions();
+    let of_b = b.versions();
+    let of_c = c.versions();
     let two = views.remove(0).1;
     let three = view(&[("a", &of_a), ("b", &of_b), ("c", &of_c)]);
     for node in [&mut a, &mut b] {
@@ -63,7 +67,7 @@ fn a_crash_moves_only_the_crashed_nodes_targets() {
         assert!(!heard.is_empty());
         for (key, (first, _)) in &node.assigned {
             let target = &first.target;
-            let before = three.owner_of(target.job, &target.spot);
+            let before = three.owner_of(target.job, &target.placement_key);
             let expected = if heard.contains(key) { "c" } else { node.name };
             assert_eq!(before, Some(expected));
         }

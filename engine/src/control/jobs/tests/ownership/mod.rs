@@ -3,7 +3,7 @@
 
 use super::{found, new_route};
 use crate::control::jobs::version::shared_hash;
-use crate::control::jobs::{Change, Configured, Jobs};
+use crate::control::jobs::{Change, ConfiguredJob, Jobs};
 use proptest::prelude::*;
 use ringscrape_assignment::shard_of;
 use ringscrape_cluster::member::{JobId, JobVersion, Stage};
@@ -87,24 +87,27 @@ impl Node {
             messages: Vec::new(),
         };
         node.timeline(vec![(0, view(&[]))], now_ms);
-        assert!(node.jobs.unanswered(true).is_empty(), "there is no job yet");
+        assert!(
+            node.jobs.names_awaiting_discovery(true).is_empty(),
+            "there is no job yet"
+        );
         node.configure(version, now_ms);
         assert_eq!(
-            node.jobs.unanswered(true).len(),
+            node.jobs.names_awaiting_discovery(true).len(),
             node.jobs.job_versions().len()
         );
         node.discover(TARGETS, now_ms);
-        assert!(node.jobs.unanswered(true).is_empty());
+        assert!(node.jobs.names_awaiting_discovery(true).is_empty());
         node
     }
 
-    fn configured(&self, version: usize) -> Vec<Configured> {
+    fn configured(&self, version: usize) -> Vec<ConfiguredJob> {
         let configs = config(version).scrape_configs;
-        let configured = |config| Configured {
+        let configured = |config| ConfiguredJob {
             config,
             route: self.route.clone(),
             stored_in: None,
-            nth: 0,
+            position: 0,
         };
         configs.into_iter().map(configured).collect()
     }
@@ -282,7 +285,8 @@ proptest! {
 /// Two nodes that share the job, and the ownership `View`s that they were given, each with its
 /// start time.
 fn two_nodes() -> (Node, Node, Vec<(i64, Arc<View>)>) {
-    let (mut a, mut b) = (Node::new("a", 0, 1_000), Node::new("b", 0, 1_000));
+    let mut a = Node::new("a", 0, 1_000);
+    let mut b = Node::new("b", 0, 1_000);
     let views = vec![(0, view(&[("a", &a.versions()), ("b", &b.versions())]))];
     a.timeline(views.clone(), 2_000);
     b.timeline(views.clone(), 2_000);
@@ -297,7 +301,9 @@ fn a_join_reassigns_only_the_targets_that_move() {
     let (mut a, mut b, mut views) = two_nodes();
     let mut c = Node::new("c", 0, 3_000);
     assert!(c.assigned.is_empty());
-    let (of_a, of_b, of_c) = (a.versions(), b.versions(), c.versions());
+    let of_a = a.versions();
+    let of_b = b.versions();
+    let of_c = c.versions();
     let joined = view(&[("a", &of_a), ("b", &of_b), ("c", &of_c)]);
     views.push((10_000, joined));
     for node in [&mut a, &mut b, &mut c] {
@@ -316,7 +322,8 @@ fn a_join_reassigns_only_the_targets_that_move() {
     }
 
     // The shards end the assignments without another message.
-    let (had, moved) = (a.jobs.active_count(), a.messages.len());
+    let had = a.jobs.active_count();
+    let moved = a.messages.len();
     a.messages.clear();
     a.timeline(views.clone(), 10_001);
     assert!(a.messages.is_empty());
@@ -431,7 +438,7 @@ fn a_job_that_is_removed_everywhere_ends_and_one_that_stays_elsewhere_moves() {
     a.messages.clear();
     a.timeline(views, 9_001);
     assert!(a.messages.is_empty());
-    assert_eq!(a.jobs.figures().len(), 0);
+    assert_eq!(a.jobs.stats().len(), 0);
 }
 
 #[test]

@@ -10,9 +10,10 @@ fn owners(nodes: &[&Node], slot_ms: i64) -> BTreeMap<u64, [Vec<&'static str>; 2]
     let mut owners = BTreeMap::<u64, [Vec<&str>; 2]>::new();
     for node in nodes {
         for (key, (first, next)) in &node.assigned {
-            let placement = &first.target.spot;
+            let placement = &first.target.placement_key;
             assert!(
-                next.is_none() || next.as_ref().map(|next| next.target.spot) == Some(*placement)
+                next.is_none()
+                    || next.as_ref().map(|next| next.target.placement_key) == Some(*placement)
             );
             let of_target = owners.entry(first.target.common_key.0).or_default();
             let of_replica = &mut of_target[usize::from(placement.replica.index)];
@@ -55,9 +56,9 @@ fn no_node_has_both_replicas_and_each_has_one_owner() {
                 .slots
                 .until
                 .as_ref()
-                .filter(|one| one.at_ms == 20_000)
+                .filter(|until| until.at_ms == 20_000)
             {
-                let index = assigned.target.spot.replica.index;
+                let index = assigned.target.placement_key.replica.index;
                 endings.entry(index).or_default().push(&until.series);
             }
         }
@@ -79,6 +80,6 @@ fn a_node_alone_scrapes_the_first_replica() {
     let indexes = a
         .assigned
         .values()
-        .map(|(assigned, _)| assigned.target.spot.replica.index);
+        .map(|(assigned, _)| assigned.target.placement_key.replica.index);
     assert!(indexes.max() == Some(0));
 }

@@ -4,14 +4,15 @@ use super::*;
 use ringscrape_cluster::slot::GRID_MS_MAX;
 use ringscrape_cluster::{Slots, TargetKey};
 
-/// The argument of `config` with which a target's key depends on the kind.
+/// The argument of `config` with which a target's key depends on the kind of key.
 const OTHER_PATH: usize = 5;
-/// That with which it does not, but differs from the key that chooses its slots.
+/// The argument of `config` with which a target's key is the same for both kinds, but differs from
+/// the key that determines its scrape times.
 const LABELLED_REPLICA: usize = 6;
 const INTERVAL_MS: i64 = 60_000;
 
 fn set_identity(node: &mut Node, identity: Identity, now_ms: i64) -> Vec<JobVersion> {
-    node.jobs.set_identity(identity, now_ms);
+    node.jobs.set_key_kind(identity, now_ms);
     node.versions()
 }
 
@@ -58,7 +59,8 @@ fn no_slot_is_missed_or_doubled_wherever_the_change_falls() {
 
 #[test]
 fn a_boundary_is_not_shifted_once_another_node_changes_the_kind_before_it() {
-    let (mut node, at_ms) = (Node::new("b", OTHER_PATH, 1_000), 10 * INTERVAL_MS);
+    let mut node = Node::new("b", OTHER_PATH, 1_000);
+    let at_ms = 10 * INTERVAL_MS;
     let old = view(&[("b", &set_identity(&mut node, Identity::UrlAndLabels, 1_000))]);
     node.timeline(vec![(0, old.clone())], 2_000);
     let jobs = set_identity(&mut node, Identity::Labels, at_ms - LEAD_MS);
