@@ -36,6 +36,8 @@ fn targets_that_keep_their_labels_in_a_renamed_job_get_no_staleness_markers() {
 
     for node in &nodes {
         node.reload(&config("new", KEPT));
+        // On a busy host, the second node now has the first one's handovers, but not their targets.
+        std::thread::sleep(std::time::Duration::from_millis(50));
     }
     recorder.wait_for("w", 1, |sample| sample.is_stale() && is_of_last(sample));
     recorder.wait_for("w", recorder.count("w", is_up) + 2 * KEPT as usize, is_up);

@@ -366,6 +366,7 @@ impl Custody {
         );
         let own = final_owners(&scrapes, jobs, timeline, self.now);
         let loans = jobs.loans(&scrapes);
+        let view = timeline.view_at(self.now.unix_ms);
         let mut by_owner = BTreeMap::<&str, LastScrapes>::new();
         let mut ended = Vec::new();
         let mut keys_to_give_back = Vec::new();
@@ -399,16 +400,14 @@ impl Custody {
                 // The node that scrapes a borrowed target last writes its staleness markers.
                 // Markers from here could overtake that node's samples.
                 Verdict::Ended if batch.borrowed_keys.contains(&scrape.target.key) => {}
+                // Its job was renamed after the handover had arrived, and the series go on.
+                Verdict::Ended if jobs.successor(&scrape, view).is_some() => {}
                 Verdict::Ended if !jobs.is_in_use(scrape.target.key) => ended.push(scrape),
                 Verdict::Ended | Verdict::Dropped => {}
             }
         }
         // If the move has been called off, the previous owner may have scraped them again.
-        if timeline
-            .view_at(self.now.unix_ms)
-            .index_of(&batch.previous_owner)
-            .is_some()
-        {
+        if view.index_of(&batch.previous_owner).is_some() {
             self.hold_for_running_node(target_keys(&ended), batch.previous_owner.clone());
         }
         self.mark_series_stale(ended, jobs);
