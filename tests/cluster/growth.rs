@@ -84,7 +84,8 @@ impl Bed {
     }
 
     /// Ends an outage, waits for a new scrape of each target, and checks all that came before.
-    fn assert_whole(&self) {
+    /// A handover that `late_handovers` counts may cost one staleness marker.
+    fn assert_whole(&self, late_handovers: impl Fn() -> f64) {
         self.recorder.set_unavailable(false);
         let now = std::time::UNIX_EPOCH.elapsed().expect("the clock is set");
         let now_ms = now.as_millis() as i64;
@@ -98,6 +99,7 @@ impl Bed {
         });
         let all = self.by_target("x");
         let brief = self.by_target("brief");
+        let mut unmarked = Vec::new();
         for (pod, samples) in &all {
             let times = Vec::from_iter(samples.iter().map(|sample| sample.timestamp_ms));
             // A late scrape has a time within its slot, so any that was on time shows the grid.
@@ -109,8 +111,10 @@ impl Bed {
             assert!(!samples.iter().any(Sample::is_stale), "{pod}");
             let earlier = brief[pod].iter().filter(|sample| !is_new(sample));
             let (ended, begun): (Vec<_>, Vec<_>) = earlier.partition(|sample| sample.is_stale());
-            assert_eq!(ended.len() + 1, begun.len(), "{pod}");
+            assert!(ended.len() < begun.len(), "{pod}");
+            unmarked.extend(std::iter::repeat_n(pod, begun.len() - ended.len() - 1));
         }
+        assert!(unmarked.len() as f64 <= late_handovers(), "{unmarked:?}");
 
         let until_ms = now_ms / 2_000 * 2_000;
         // A rule does not wait for the first scrape of a slow target.
@@ -159,7 +163,7 @@ fn grow_alone(is_outage: bool) {
     }
     bed.set_idle_targets(0);
     bed.go_on(1);
-    bed.assert_whole();
+    bed.assert_whole(|| 0.0);
     assert_eq!(running.metric("ringscrape_wal_damage_total", &[]), 0.0);
     assert_eq!(
         running.metric("ringscrape_remote_storage_books", &["lost"]),
@@ -206,12 +210,15 @@ fn more_shards_keep_the_order_between_nodes_that_wait_for_each_other() {
     }
     bed.set_idle_targets(0);
     bed.go_on(2);
-    bed.assert_whole();
+    let late =
+        |node: &node::Node| node.metric("ringscrape_handover_targets_total", &[r#"result="late""#]);
+    bed.assert_whole(|| nodes.iter().map(late).sum());
+    let late_of_first = late(&nodes[0]);
 
     // The new shards hand their targets and their WAL over like any others.
     bed.recorder.set_unavailable(true);
     bed.go_on(1);
     nodes[0].stop();
     bed.go_on(2);
-    bed.assert_whole();
+    bed.assert_whole(|| late_of_first + late(&nodes[1]));
 }

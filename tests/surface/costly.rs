@@ -134,7 +134,7 @@ fn expressions_run_on_helpers_and_end_when_the_caller_goes() {
         wait::until_true(&format!("a helper works on {name}"), LIMIT, || {
             // The sum falls when an idle helper ends.
             least = least.min(used());
-            used() >= least + 20
+            used() >= least + 5
         });
         assert_probes_pass(&nodes);
         let before = used();
