@@ -199,6 +199,11 @@ fn faults_during_a_search_lose_nothing() {
     }
 }
 
+#[test]
+fn a_search_that_waits_behind_others_loses_nothing() {
+    simulate(10_919_954_864_852_020_210).expect("nothing is lost");
+}
+
 /// Checks that refused requests add at most a fifth to the requests needed. The counts are summed
 /// over many seeds, because in a single run an injected fault can prolong the search for refused
 /// series.

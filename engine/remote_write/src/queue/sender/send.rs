@@ -254,6 +254,11 @@ impl Sender {
             }
         };
         let flow = &mut *self.flow;
+        if std::mem::take(&mut flow.window.get_mut(index).history.is_search_request) {
+            self.search_limiter
+                .spend_request(self.searches_per_s, now.monotonic_ms);
+            flow.window.restart_searches_behind(index, now.monotonic_ms);
+        }
         let piece = flow.window.get_mut(index);
         let id = self.ids.take();
         piece.state = PieceState::InFlight(id);
@@ -262,10 +267,6 @@ impl Sender {
         let backoff_max_ms = self.endpoint.queue.backoff_max_ms;
         let pacing = &mut flow.pacing;
         pacing.note_start(piece.is_retry(), backoff_max_ms, now.monotonic_ms);
-        if std::mem::take(&mut piece.history.is_search_request) {
-            self.search_limiter
-                .spend_request(self.searches_per_s, now.monotonic_ms);
-        }
         self.stats.bytes_sent += body.len() as u64;
         if piece.is_retry() {
             self.stats.samples_retried += u64::from(samples);

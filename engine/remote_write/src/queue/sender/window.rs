@@ -235,6 +235,21 @@ impl Window {
         self.remove(index);
     }
 
+    /// Restarts the time limit of other targets' searches that wait behind this piece's. Otherwise
+    /// their time could be up before their turn, and their valid samples would be dropped.
+    pub(super) fn restart_searches_behind(&mut self, index: usize, now_ms: u64) {
+        let (ahead, behind) = self.pieces.split_at_mut(index + 1);
+        for piece in behind {
+            if piece.history.is_search_request
+                && piece.targets != ahead[index].targets
+                && let Some(streak) = &mut piece.history.streak
+                && let Some(since_ms) = &mut streak.search_since_ms
+            {
+                *since_ms = now_ms;
+            }
+        }
+    }
+
     /// Notes that the receiver has stored a piece, before that ends.
     pub(super) fn note_accepted(&mut self, index: usize) {
         for slice in &self.pieces[index].payload.slices {
