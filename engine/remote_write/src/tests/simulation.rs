@@ -122,6 +122,9 @@ struct World {
     fell_back: u64,
     /// How many of these fallbacks were before the latest restart, which forgets them.
     fell_back_before: u64,
+    /// Whether the receiver has refused a request as out of order, which can make suspects of
+    /// series that are not poisoned.
+    has_refused_duplicates: bool,
 }
 
 const REQUESTS_MAX: u32 = 6;
@@ -176,6 +179,7 @@ impl World {
             restarts: 0,
             fell_back: 0,
             fell_back_before: 0,
+            has_refused_duplicates: false,
             rng,
         }
     }
@@ -246,7 +250,8 @@ impl World {
                     let a = identity(there);
                     let b = identity(here);
                     // Suspects have requests of their own, which need not begin at the same scrape.
-                    let is_apart = !self.receiver.poisoned.is_empty();
+                    let is_apart =
+                        !self.receiver.poisoned.is_empty() || self.has_refused_duplicates;
                     let is_in_order = a.0 != b.0 || a.1 == b.1 || is_apart || self.wal.is_pushed;
                     assert!(is_in_order, "{a:?} and {b:?} in flight");
                     assert!(there.labels != here.labels, "{:?}", here.labels);
@@ -275,6 +280,7 @@ impl World {
                         response => response,
                     };
                 }
+                self.has_refused_duplicates |= reason == "out of order sample";
                 flight.response = Some(SendResult::Status {
                     code,
                     retry_after_ms,
@@ -480,6 +486,12 @@ fn what_had_arrived_is_not_taken_for_lost() {
 #[test]
 fn a_suspect_waits_for_older_samples_of_its_series() {
     simulate(6_708_633_649_828_910_823).expect("everything arrives");
+}
+
+/// With this seed, a refused duplicate makes its series a suspect, which is then sent separately.
+#[test]
+fn a_series_with_a_refused_duplicate_stays_in_order() {
+    simulate(10_762_040_579_261_890_948).expect("everything arrives");
 }
 
 /// With this seed, 2.0 is given up while a request that it failed is being tried as 1.0.
