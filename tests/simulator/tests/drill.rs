@@ -151,6 +151,7 @@ const RARE_SHAPED: &[u64] = &[
     125001018, // Results are late in one tenant, after their fence has opened for the others.
     245318424, // Two nodes scrape one slot, and only the refused scrape has a series.
     245318099, // A peer stops with a full disk between a first scrape and the request for inputs.
+    21905726, // A node that has left ends its results, and so does a peer that has restarted.
 ];
 
 #[test]

@@ -126,6 +126,13 @@ impl Drill {
             if *bits == STALE_NAN_BITS && node.is_empty() && self.has_come_back(labels, *at_ms) {
                 continue;
             }
+            // A peer's marker for a result is dated 1 ms before the end of an interval. It is
+            // redundant if the node has itself marked that result stale at the end.
+            let results = database.series.get(name).and_then(|nodes| nodes.get(node));
+            let next = results.and_then(|samples| samples.get(&(at_ms + 1)));
+            if *bits == STALE_NAN_BITS && !node.is_empty() && next == Some(&STALE_NAN_BITS) {
+                continue;
+            }
             // The value from which a total starts or goes on is written with its next result.
             let is_repeat = !node.is_empty() && at_ms % SECOND == 1 && *bits != STALE_NAN_BITS;
             let ahead_ms = if *bits == 0 || is_repeat {

@@ -10,6 +10,7 @@ use crate::drill::pushes::Pusher;
 use crate::drill::receiver::Store;
 use crate::drill::{Drill, SECOND, START_MS, STEP_MS};
 use ringscrape_cluster::fitness::Fault;
+use ringscrape_wal::scrape::STALE_NAN_BITS;
 
 /// A run in which only this fault will occur, on the last of the first nodes.
 fn planned(kind: Kind) -> Drill {
@@ -291,6 +292,24 @@ fn a_wrong_result_and_a_jump_in_a_total_are_noticed() {
     assert_eq!(broken_with(0.0), []);
     assert_eq!(broken_with(1.0), [Rule::WrongResult]);
     assert_eq!(broken_with(1e6), [Rule::WrongResult, Rule::TotalJumps]);
+}
+
+#[test]
+fn a_refused_marker_is_noticed_unless_the_result_has_one_just_after_it() {
+    let broken_with = |stored_bits: u64| {
+        let mut drill = played_with_shaping(0);
+        let at_ms = START_MS + 28 * SECOND;
+        let database = drill.database.as_mut().unwrap();
+        let mut all = database.series.iter_mut();
+        let (name, of_nodes) = all.find(|(name, _)| name.1.contains("_total")).unwrap();
+        let node = "gone".to_owned();
+        of_nodes.insert(node.clone(), Samples::from([(at_ms, stored_bits)]));
+        let marker = (name.clone(), node, at_ms - 1, STALE_NAN_BITS);
+        database.refused.push(marker);
+        judged(drill)
+    };
+    assert_eq!(broken_with(STALE_NAN_BITS), []);
+    assert_eq!(broken_with(0), [Rule::Refused]);
 }
 
 #[test]
