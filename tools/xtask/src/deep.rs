@@ -31,7 +31,7 @@ pub(crate) fn run(root: &Path, report: &mut Report) {
     };
     let settings = prepare(root, report);
     let waiting = |report: &mut Report| {
-        suites.run("end-to-end", |command| settings.apply(command), report);
+        end_to_end(&suites, &settings, report);
         over_epoll(root, &suites, report);
         heavy(root, &suites, &settings, report);
     };
@@ -51,8 +51,7 @@ pub(crate) fn part(name: &str) -> Option<fn(&Path, &mut Report)> {
     Some(match name {
         "end-to-end" => |root, report| {
             if let Some(suites) = test::build_suites(root, report) {
-                let settings = prepare(root, report);
-                suites.run("end-to-end", |command| settings.apply(command), report);
+                end_to_end(&suites, &prepare(root, report), report);
             }
         },
         "epoll" => |root, report| {
@@ -105,6 +104,16 @@ fn prepare(root: &Path, report: &mut Report) -> Settings {
         }
     }
     settings
+}
+
+/// Runs fewer tests at a time than the usual run, because those marked `#[ignore]` need more CPU.
+/// The whole run takes no longer for that, since the parts that compute end last.
+fn end_to_end(suites: &Programs, settings: &Settings, report: &mut Report) {
+    let finish = |mut command: Command| {
+        command.arg("--test-threads=9");
+        settings.apply(command)
+    };
+    suites.run("end-to-end", finish, report);
 }
 
 /// Runs the usual tests of `crash` and `surface` with epoll instead of io_uring.
