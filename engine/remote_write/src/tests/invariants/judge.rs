@@ -16,7 +16,7 @@
 use super::receiver::{CANARY, Network};
 use super::{Sample, World};
 use crate::internal::{Form, OutgoingRequest, SampleAccounts};
-use crate::{RequestId, SendResult};
+use crate::{Compression, RequestId, SendResult};
 use ringscrape_wal::scrape::Position;
 use std::collections::{BTreeMap, HashMap, VecDeque};
 
@@ -200,9 +200,10 @@ impl<'a> Judge<'a> {
         } else if settled > 0 {
             // If a request also fails in the other form, its first refusal counts.
             let first = refusal.as_ref().filter(|(form, _)| *form != sent.form);
+            let may_be_about_zstd = status == 413 && sent.form.compression == Compression::Zstd;
             let first = first
                 .map(|(_, first)| first)
-                .filter(|_| !may_refuse(result));
+                .filter(|_| !may_refuse(result) || may_be_about_zstd);
             self.check_drop(&sent, first.unwrap_or(result), now_ms);
         } else if let Some(first) = sent.samples.first().filter(|_| may_refuse(result)) {
             self.refusals.insert(*first, (sent.form, result.clone()));

@@ -242,3 +242,9 @@ fn the_invariants_hold_for_any_receiver() {
     let count = complaints.len();
     assert!(count == 0, "{count} failed:\n{}", complaints.join("\n"));
 }
+
+/// With this seed, samples are refused for their age, and then get a 413 for being tried in zstd.
+#[test]
+fn a_413_to_the_other_form_leaves_the_first_refusal_standing() {
+    World::new(193_741_734).run();
+}
