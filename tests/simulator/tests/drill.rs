@@ -162,6 +162,7 @@ const RARE_SHAPED: &[u64] = &[
     218892433, // A target is removed before its handover, and its next owner writes late markers.
     218891895, // A node steps back, is killed with all others, and never returns.
     219456165, // A target is new at a restart of all nodes, while one leaves for good.
+    132814793, // Old labels return in a rollout, after their handover has expired.
 ];
 
 #[test]

@@ -294,6 +294,7 @@ impl Drill {
                     Limit::BootstrappedAgain
                 } else if (self.is_revived(scrapes[index]) || follows_end(records, scrapes[index]))
                     && self.follows_stop(records, scrapes[index])
+                    || follows_expired_handover(records, scrapes[index - 1], scrapes[index])
                 {
                     Limit::RemovedTargetRevived
                 } else {
@@ -572,6 +573,15 @@ fn follows_end(records: &[&Record], scrape: &Record) -> bool {
         .iter()
         .rfind(|record| record.timestamp_ms < scrape.timestamp_ms);
     last.is_some_and(|record| record.samples == 0)
+}
+
+/// Whether old labels return with `scrape`, after the node to which their `last` scrape was handed
+/// over has ended them too late to still have their inputs.
+fn follows_expired_handover(records: &[&Record], last: &Record, scrape: &Record) -> bool {
+    let expired = last.timestamp_ms + UNASSIGNED_MS..scrape.logged_ms;
+    records
+        .iter()
+        .any(|end| end.samples == 0 && end.node != last.node && expired.contains(&end.logged_ms))
 }
 
 fn is_increase(output: Output) -> bool {
