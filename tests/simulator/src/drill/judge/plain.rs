@@ -122,6 +122,15 @@ impl<'a> Group<'a> {
         }
     }
 
+    /// The group of those inputs whose index is `wanted`.
+    pub(super) fn only(&self, wanted: impl Fn(usize) -> bool) -> Self {
+        let indexes = (0..self.inputs.len()).filter(|index| wanted(*index));
+        Self {
+            inputs: indexes.map(|index| self.inputs[index].clone()).collect(),
+            interval_ms: self.interval_ms,
+        }
+    }
+
     /// The samples of the interval that ends at `end_ms`.
     fn within<'b>(&self, all: &'b [(Point, f64)], end_ms: Ms) -> &'b [(Point, f64)] {
         let count_until = |at_ms| all.partition_point(|(point, _)| point.at_ms <= at_ms);

@@ -1,6 +1,9 @@
 //! Checks that the nodes' results add up to a plain computation from the scraped samples, and that
 //! downsampling leaves each series a sample.
 
+#[cfg(test)]
+mod tests;
+
 use super::plain::{Group, Input, LOOKBACK_MS, Point};
 use super::{DRAIN_MS, Rule, Watch};
 use crate::drill::books::Record;
@@ -385,7 +388,9 @@ impl Drill {
                 continue;
             };
             let more = found.unwrap_or(0.0) - expected.unwrap_or(0.0);
-            let mut limit = excuse(windows, Some(&series.instances), end_ms, interval_ms);
+            let is_small = || more.abs() <= series.doubtful_part(windows, end_ms);
+            let mut limit = excuse(windows, Some(&series.instances), end_ms, interval_ms)
+                .filter(|limit| *limit != Limit::RemovedTargetRevived || is_small());
             if limit.is_none() && more >= 0.0 {
                 // A node that returns adds what its crash has left out.
                 let missing = match is_increase(output) {
@@ -600,6 +605,14 @@ fn is_total(output: Output) -> bool {
     )
 }
 
+/// Whether an input can only add to the result. A rate may also rise when earlier samples are lost.
+fn is_sum_or_count(output: Output) -> bool {
+    use Output::*;
+    is_total(output)
+        || is_increase(output)
+        || matches!(output, Sum | SumSamples | CountSamples | CountSeries)
+}
+
 /// The limit that explains a wrong result of an interval, for a group of these instances.
 fn excuse(
     windows: &[Window],
@@ -628,6 +641,31 @@ impl Series<'_> {
         self.inputs.iter().zip(&self.instances).map(of_input).sum()
     }
 
+    /// The part of a result that comes from the targets in the `windows`, or is in doubt anyway.
+    fn doubtful_part(&self, windows: &[Window], end_ms: Ms) -> f64 {
+        if !is_sum_or_count(self.output) {
+            return f64::INFINITY;
+        }
+        let touched = self.group.only(|index| {
+            let instance = [self.instances[index]];
+            excuse(windows, Some(&instance), end_ms, self.interval_ms).is_some()
+        });
+        let anyway = match self.output {
+            Output::Sum => self.group.orphaned(end_ms).unwrap_or(0.0),
+            Output::Total | Output::Increase => self.group.doubtful_firsts(end_ms).0,
+            _ => 0.0,
+        };
+        let part = self.expected_of(&touched, end_ms).unwrap_or(0.0);
+        part + anyway + rounding(part)
+    }
+
+    fn expected_of(&self, group: &Group, end_ms: Ms) -> Option<f64> {
+        match self.output {
+            Output::HistogramBucket => Some(group.count_in(self.range, end_ms)),
+            output => group.value(output, end_ms),
+        }
+    }
+
     /// What a query over all nodes finds and what it should, if those differ.
     fn compare(&self, end_ms: Ms) -> Option<(Option<f64>, Option<f64>)> {
         use Output::*;
@@ -636,10 +674,7 @@ impl Series<'_> {
         let of_nodes = &self.of_nodes;
         let values = Vec::from_iter(of_nodes.values().filter_map(|all| visible(all, end_ms)));
         let all = values.iter().copied();
-        let mut expected = match output {
-            HistogramBucket => Some(group.count_in(self.range, end_ms)),
-            _ => group.value(output, end_ms),
-        };
+        let mut expected = self.expected_of(group, end_ms);
         let found = match output {
             _ if is_total(output) => {
                 expected.get_or_insert(0.0);
@@ -666,7 +701,7 @@ impl Series<'_> {
         let orphaned = (output == Sum).then(|| group.orphaned(end_ms)).flatten();
         let is_right = match (found, expected) {
             (Some(found), Some(expected)) => {
-                let error = 1e-6 * expected.abs().clamp(1.0, 1e5);
+                let error = rounding(expected);
                 (expected - orphaned.unwrap_or(0.0) - error..=expected + error).contains(&found)
             }
             (None, Some(expected)) => orphaned == Some(expected),
@@ -674,6 +709,11 @@ impl Series<'_> {
         };
         (!is_right).then_some((found, expected))
     }
+}
+
+/// By how much rounding may change a result.
+fn rounding(value: f64) -> f64 {
+    1e-6 * value.abs().clamp(1.0, 1e5)
 }
 
 fn point_of(record: &Record, name: usize) -> Point {
