@@ -53,6 +53,10 @@ pub(crate) struct Source {
     pub(crate) is_expected: bool,
     /// See `Scraped::is_local`.
     pub(crate) is_local: bool,
+    /// Whether the target had no inputs when the last interval was closed, and no scrape has
+    /// succeeded since.
+    #[serde(skip)]
+    pub(crate) had_no_inputs: bool,
     #[serde(skip)]
     pub(crate) plan: Option<Arc<Plan>>,
     /// The slot in `Inputs` of each input in `plan`. With `has_relative_ids`, the slots of all the

@@ -163,6 +163,7 @@ const RARE_SHAPED: &[u64] = &[
     218891895, // A node steps back, is killed with all others, and never returns.
     219456165, // A target is new at a restart of all nodes, while one leaves for good.
     132814793, // Old labels return in a rollout, after their handover has expired.
+    102169482, // A target without inputs fails on one node, moves on, and then gets a new series.
 ];
 
 #[test]

@@ -305,12 +305,17 @@ impl Collector {
             // Keep a dropped source for its next owner, which must learn that no dead node's `sum`
             // still includes the target.
             let is_unowned = self.needs.sum && source.dropped_ms.is_some() && !is_gone;
+            // A baseline that was handed over is known only here, until a scrape succeeds.
+            let is_down =
+                self.needs.counters && source.last_ms > 0 && source.down_ms == source.last_ms;
             let is_awaited =
-                (source.is_expected || source.began_without_values() || is_unowned) && !is_over;
+                (source.is_expected || source.began_without_values() || is_unowned || is_down)
+                    && !is_over;
             source
                 .opening
                 .take_if(|(at_ms, _)| end_ms - *at_ms > FIRST_VALUES_RETENTION_MS);
-            has_inputs[number as usize] || !source.slots.is_empty() || is_awaited
+            source.had_no_inputs = !has_inputs[number as usize] && source.slots.is_empty();
+            !source.had_no_inputs || is_awaited
         });
         self.sources = sources;
         self.settings.sweep(started_ms, end_ms);

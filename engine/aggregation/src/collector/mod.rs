@@ -154,7 +154,7 @@ impl Collector {
             .latest_of(key)
             .map(|number| &self.sources[number]);
         let has_inputs = |source: &Source| {
-            !source.began_without_values()
+            !source.began_without_values() && !source.had_no_inputs
                 || source.is_expected && !source.has_no_state()
                 || !source.slots.is_empty()
         };
@@ -387,6 +387,7 @@ impl Collector {
             return;
         }
         source.baseline = Baseline::of(facts.settings);
+        source.had_no_inputs = false;
         if std::mem::take(&mut source.lacks_past) && self.needs.counters {
             let inputs = source
                 .slots

@@ -281,6 +281,38 @@ fn a_move_counts_each_increase_and_each_gauge_once() {
 }
 
 #[test]
+fn a_first_counter_is_new_after_a_move_and_failed_scrapes_which_delay_no_result() {
+    let rule = "match: x, by: [job], outputs: [increase]";
+    let [mut a, mut b] = ["a", "b"].map(|name| Process::new(rule, 1, Some(name)));
+    for second in [5, 15, 22] {
+        a.scrape(1, second, &[("y", 1.0)]);
+    }
+    a.run_until(23);
+    let Shard { intake, wal, .. } = a.shard(1);
+    let handover = ("b".into(), scrape(1, 22, &[("y", 0.0)]).into());
+    intake.hand_over(handover, (ms(23), ms(32)), wal, ms(23));
+    a.run_until(23);
+    let (_, handover) = a.shard(1).intake.take_handovers(ms(23)).next().unwrap();
+    b.run_until(23);
+    let Shard { intake, wal, .. } = b.shard(1);
+    intake.receive_handover(&handover, true, wal, ms(23));
+    b.scrape(1, 32, &[]);
+    b.discover(2);
+    b.scrape(2, 35, &[("x", 1.0)]);
+    b.run_until(40);
+
+    b.running = vec![(1, ms(42))];
+    b.scrape(2, 45, &[("x", 2.0)]);
+    b.run_until(50);
+    assert_eq!(b.series(""), "40:1 50:1");
+    b.running.clear();
+    b.scrape(1, 42, &[]);
+    b.scrape(1, 52, &[("x code=500", 7.0)]);
+    b.run_until(60);
+    assert_eq!(b.series(""), "40:1 50:1 60:7");
+}
+
+#[test]
 fn a_handover_that_is_passed_on_counts_once_in_each_interval() {
     let rule = "match: x, by: [job], dedup_interval: 10s, outputs: [sum, increase]";
     let [mut a, mut b, mut c] = ["a", "b", "c"].map(|name| Process::new(rule, 1, Some(name)));
