@@ -164,6 +164,7 @@ const RARE_SHAPED: &[u64] = &[
     219456165, // A target is new at a restart of all nodes, while one leaves for good.
     132814793, // Old labels return in a rollout, after their handover has expired.
     102169482, // A target without inputs fails on one node, moves on, and then gets a new series.
+    52090520, // A sample with its own timestamp is in an open batch when all are killed.
 ];
 
 #[test]

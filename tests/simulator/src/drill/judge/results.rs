@@ -144,7 +144,8 @@ impl Drill {
                 0
             };
             let limit = excuse(&windows, None, at_ms + ahead_ms, longest_ms + ahead_ms);
-            let is_overtaken = node.is_empty() && self.is_unknown_to_founder(0, *at_ms);
+            let is_overtaken =
+                node.is_empty() && self.is_unknown_to_founder(0, self.scraped_ms(labels, *at_ms));
             let limit = limit.or(is_overtaken.then_some(Limit::Overtaken));
             if limit.is_none() {
                 let value = f64::from_bits(*bits);
@@ -158,6 +159,18 @@ impl Drill {
         if database.is_misrouted {
             watch.add(Rule::Misrouted, (0, self.now_ms), None);
         }
+    }
+
+    /// When a raw sample was first scraped. That is after `at_ms` if it has its own timestamp.
+    fn scraped_ms(&self, labels: &str, at_ms: Ms) -> Ms {
+        let has_it = |record: &&Record| {
+            pages::names(record.samples).any(|name| {
+                point_of(record, name).time_ms == at_ms
+                    && labels == text_of(&labels_of(&record.target, EXPOSED[name].0))
+            })
+        };
+        let first = self.books.records.iter().find(has_it);
+        first.map_or(at_ms, |record| record.timestamp_ms)
     }
 
     /// Whether two nodes have this raw sample, because each has bootstrapped a cluster after a
