@@ -284,6 +284,7 @@ fn a_move_counts_each_increase_and_each_gauge_once() {
 fn a_first_counter_is_new_after_a_move_and_failed_scrapes_which_delay_no_result() {
     let rule = "match: x, by: [job], outputs: [increase]";
     let [mut a, mut b] = ["a", "b"].map(|name| Process::new(rule, 1, Some(name)));
+    a.discover(1);
     for second in [5, 15, 22] {
         a.scrape(1, second, &[("y", 1.0)]);
     }
