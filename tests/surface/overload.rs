@@ -25,7 +25,8 @@ fn starve(running: &mut Running, what: &str, is_done: impl Fn(&Running) -> bool)
     let began = Instant::now();
     let used_before = running.process.cpu_seconds();
     while !is_done(running) {
-        assert!(began.elapsed() < 4 * LIMIT, "timed out until {what}");
+        // The shard may first have to finish a scrape of every target, which takes CPU-seconds.
+        assert!(began.elapsed() < 10 * LIMIT, "timed out until {what}");
         let quota = 0.03 * began.elapsed().as_secs_f64();
         if running.process.cpu_seconds() - used_before >= quota {
             running.process.signal(libc::SIGSTOP);

@@ -388,11 +388,12 @@ proptest! {
         random in prop::collection::vec(any::<u8>(), 0..200),
     ) {
         let mut plain = respond(vec![member()], vec![crash()], summary(), part());
-        let at = at.index(plain.len());
-        plain[at] = byte;
         let cut = cut.index(plain.len());
         prop_assert!(Frame::read(&plain[..cut]).is_err());
-        for text in [&plain, &random] {
+        // If the changed byte is a length, a part of the text may be a whole frame.
+        let at = at.index(plain.len());
+        plain[at] = byte;
+        for text in [&plain[..], &plain[..cut], &random] {
             if let Ok(frame) = Frame::read(text) {
                 prop_assert_eq!(Frame::read(&frame.write()), Ok(frame));
             }
