@@ -73,7 +73,10 @@ impl Custody {
                 batch.may_forward = true;
                 self.borrow_targets(batch, Some(ticket));
             }
-            HandoverKind::Forward { .. } => {
+            HandoverKind::Forward { has_same_keys, .. } => {
+                if has_same_keys {
+                    self.keep_misdirected_targets(&batch, jobs, timeline);
+                }
                 let mut owners = jobs.owners(&batch.scrapes, view).into_iter();
                 batch
                     .scrapes
@@ -96,6 +99,32 @@ impl Custody {
             }
         }
         tickets
+    }
+
+    /// Keeps the forwarded targets that another node is going to scrape, and passes them on once a
+    /// change of owners has had time to spread. Until then it is unknown whether this node or the
+    /// sender has the older timeline, and this node's aggregation includes the targets.
+    fn keep_misdirected_targets(
+        &mut self,
+        batch: &UnclaimedBatch,
+        jobs: &dyn TargetCatalog,
+        timeline: &Timeline,
+    ) {
+        let next_owners = jobs.next_owners(&batch.scrapes, timeline);
+        let last_owners = jobs.owners(&batch.scrapes, timeline.view_at(i64::MAX));
+        let mut scrapes = Vec::new();
+        for ((last, next_owner), owner) in batch.scrapes.iter().zip(next_owners).zip(last_owners) {
+            if let Owner::Node(name) = owner
+                && name != self.node_name
+                && next_owner == Some(&name)
+            {
+                scrapes.push(last.clone());
+            }
+        }
+        let from = batch.previous_owner.clone();
+        let mut misdirected = UnclaimedBatch::new(from, batch.handover_id, scrapes, self.now);
+        misdirected.ask_owners_soon(self.now);
+        self.keep_unclaimed(misdirected);
     }
 
     /// Forwards the last scrapes of targets that move on before this node has scraped them once.
@@ -201,4 +230,106 @@ fn first_slot_owner<'a>(
     })?;
     Arc::make_mut(&mut successor[0]).timestamp_ms = from_ms;
     jobs.next_owners(&successor, timeline)[0]
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::PreviousRun;
+    use ringscrape_cluster::View;
+    use ringscrape_cluster::fitness::unclaimed::{BorrowState, PROPAGATION_MS};
+    use ringscrape_wal::definition::{Layout, Route};
+
+    /// Jobs that have found all targets, and give them to the named node.
+    struct OwnedBy(&'static str);
+
+    impl TargetCatalog for OwnedBy {
+        fn has_target(&self, _: &Scrape) -> bool {
+            true
+        }
+
+        fn is_in_use(&self, _: u64) -> bool {
+            true
+        }
+
+        fn successor<'a>(&self, _: &Scrape, _: &'a View) -> Option<(u64, Option<&'a str>)> {
+            None
+        }
+
+        fn owners(&self, all: &[Arc<Scrape>], _: &View) -> Vec<Owner> {
+            vec![Owner::Node(self.0.to_owned()); all.len()]
+        }
+
+        fn next_owners<'a>(&self, all: &[Arc<Scrape>], _: &'a Timeline) -> Vec<Option<&'a str>> {
+            vec![Some(self.0); all.len()]
+        }
+
+        fn loans(&self, all: &[Arc<Scrape>]) -> Vec<Option<BorrowState>> {
+            vec![None; all.len()]
+        }
+
+        fn count_missed_slots(&mut self, _: &[Arc<Scrape>]) {}
+
+        fn common_route(&self) -> Option<Arc<Route>> {
+            None
+        }
+    }
+
+    /// The nodes to which node `me` sends a forwarded handover, if its timeline has the first owner
+    /// when that arrives, and the second one a moment later.
+    fn passed_on_to(first: &'static str, second: &'static str) -> Vec<String> {
+        let at = |ms: u64| Now {
+            unix_ms: 1_800_000_000_000 + ms as i64,
+            monotonic_ms: ms,
+        };
+        let timeline = Timeline::new("me".into(), vec![(i64::MIN, Arc::default())]);
+        let last = Scrape {
+            target: Target::new(1, Box::default()),
+            route: Route::new(["a"]),
+            timestamp_ms: at(0).unix_ms,
+            layout: Layout::new(Box::default()),
+            values: Vec::new(),
+            stale: Box::default(),
+            sides: None,
+        };
+        let handover = IncomingHandover {
+            sender: "sender".to_owned(),
+            id: 1,
+            kind: HandoverKind::Forward {
+                from: "previous".to_owned(),
+                id: 2,
+                has_same_keys: true,
+            },
+            scrapes: vec![last.into()],
+        };
+        let mut custody = Custody::new("me", 1, PreviousRun::default(), at(0));
+        custody.take_over(handover, &mut OwnedBy(first), &timeline, at(0));
+
+        let now = at(PROPAGATION_MS);
+        custody.tick(now);
+        let mut receivers = Vec::new();
+        let mut effects = custody.take_effects();
+        while let Some(effect) = effects.pop() {
+            match effect {
+                Effect::ListMembers(ticket) | Effect::AskOwners(ticket, ..) => {
+                    custody.reply(ticket, Reply::Failed, now);
+                }
+                Effect::ResolveUnclaimed => {
+                    custody.resolve_unclaimed(&mut OwnedBy(second), &timeline, now);
+                }
+                Effect::SendHandover(_, to, ..) => receivers.push(to),
+                _ => {}
+            }
+            effects.extend(custody.take_effects());
+        }
+        receivers
+    }
+
+    #[test]
+    fn a_forwarded_handover_goes_on_to_the_owner_whichever_timeline_was_older() {
+        assert_eq!(passed_on_to("sender", "sender"), ["sender"]);
+        assert_eq!(passed_on_to("third", "third"), ["third"]);
+        assert!(passed_on_to("sender", "me").is_empty());
+        assert!(passed_on_to("me", "me").is_empty());
+    }
 }
