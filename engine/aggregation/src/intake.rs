@@ -54,6 +54,8 @@ struct TargetState {
     is_unassigned: bool,
     /// When a handover last arrived ahead of the target's assignment.
     arrived_ms: i64,
+    /// The timestamp of the scrape that was handed over, until the target is scraped here.
+    handed_over_ms: Option<i64>,
     /// The downsampling state for each `downsampling_interval`, in ms.
     downsamplers: Vec<(u64, Downsampler)>,
 }
@@ -243,6 +245,7 @@ impl Intake {
         };
         let known = self.targets.entry(key).or_default();
         if known.history != ScrapeHistory::Usual {
+            known.handed_over_ms = Some(handover.timestamp_ms);
             known.history = ScrapeHistory::First;
             known.usual_for = None;
         }
@@ -260,7 +263,7 @@ impl Intake {
     pub fn note_forwarded(&mut self, key: u64, wal: &mut ShardLog, at_ms: i64) {
         let is_expected =
             |known: &TargetState| known.is_unassigned || known.history == ScrapeHistory::First;
-        if self.targets.get(&key).is_some_and(is_expected) {
+        if self.targets.get(&key).is_none_or(is_expected) {
             self.drop_target(key, wal, at_ms);
         }
     }
@@ -326,6 +329,20 @@ impl Intake {
             known.gone_ms = Some(i64::MAX);
         }
         self.append_note(key, &Note::Removed { at_ms, ends_all }, wal, now_ms);
+    }
+
+    /// Handles an assignment that is withdrawn without a handover. If the target has not been
+    /// scraped here yet, its previous owner sends its state to the next owner too, but only until
+    /// the next slot. After that, no other node can count the target.
+    pub fn withdraw(&mut self, (key, interval_ms): (u64, i64), wal: &mut ShardLog, now_ms: i64) {
+        let known = self.targets.get(&key);
+        let is_only_copy = known
+            .filter(|known| known.gone_ms.is_none() && !known.is_unassigned)
+            .and_then(|known| known.handed_over_ms)
+            .is_some_and(|last_ms| last_ms <= now_ms - interval_ms);
+        if is_only_copy {
+            self.note_unowned((key, interval_ms), wal, now_ms);
+        }
     }
 
     /// Notes that a target's assignment has ended without a next owner, as when all nodes stop.
@@ -475,6 +492,7 @@ fn facts(scrape: &Scrape, target: Scraped, known: Option<&mut TargetState>) -> S
         None if scrape.layout.len > 0 => ScrapeHistory::Ignored,
         None => ScrapeHistory::Usual,
         Some(known) => {
+            known.handed_over_ms = None;
             let has_succeeded = known.history == ScrapeHistory::Usual || usual_for.is_some();
             let standing = match has_succeeded && known.settings != target.settings {
                 true => ScrapeHistory::Changed,

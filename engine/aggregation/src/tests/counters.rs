@@ -341,6 +341,35 @@ fn a_handover_that_is_passed_on_counts_once_in_each_interval() {
 }
 
 #[test]
+fn a_withdrawn_target_counts_here_if_no_other_node_gets_its_handover() {
+    let increases = |withdrawn_s, is_passed_on: bool| {
+        let rule = "match: x, by: [job], dedup_interval: 10s, outputs: [increase]";
+        let [mut a, mut b] = ["a", "b"].map(|name| Process::new(rule, 1, Some(name)));
+        a.scrape(1, 8, &[("x", 108.0)]);
+        a.scrape(1, 13, &[("x", 113.0)]);
+        a.run_until(13);
+        let Shard { intake, wal, .. } = a.shard(1);
+        let handover = ("b".into(), scrape(1, 13, &[("x", 0.0)]).into());
+        intake.hand_over(handover, (ms(14), ms(18)), wal, ms(14));
+        a.run_until(14);
+        let (_, handover) = a.shard(1).intake.take_handovers(ms(14)).next().unwrap();
+        let Shard { intake, wal, .. } = b.shard(1);
+        intake.receive_handover(&handover, true, wal, ms(14));
+        intake.withdraw((1, 5_000), wal, ms(withdrawn_s));
+        intake.forget(1, wal, ms(withdrawn_s));
+        if is_passed_on {
+            intake.note_forwarded(1, wal, ms(19));
+        }
+        b.run_until(20);
+        b.series("increase job=j ringscrape_node=b")
+    };
+    assert_eq!(increases(18, false), "20:5");
+    // Before the next slot, the previous owner hands the target to another node.
+    assert_eq!(increases(17, false), "");
+    assert_eq!(increases(18, true), "");
+}
+
+#[test]
 fn a_damaged_checkpoint_is_refused() {
     let mut process = Process::new(TOTAL, 2, None);
     process.scrape(1, 5, &[("x", 1.0)]);

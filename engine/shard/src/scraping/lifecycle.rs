@@ -147,7 +147,11 @@ impl Scrapes {
             }
             Ending::Stale => return self.mark_removed(index, false),
             Ending::Replaced => return self.mark_removed(index, true),
-            Ending::ContinuedElsewhere => {}
+            Ending::ContinuedElsewhere => {
+                let target = (removal.key, entry.slots.interval_ms() as i64);
+                self.intake
+                    .withdraw(target, &mut self.wal.borrow_mut(), clock::now_ms());
+            }
             Ending::HandOverTo(node) => self.hand_over(index, node, clock::now_ms()),
         }
         self.handovers.needs_flush = true;

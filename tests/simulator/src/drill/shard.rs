@@ -294,6 +294,11 @@ impl Shard {
 
     pub(super) fn remove(&mut self, key: u64, series: Ending, io: &mut Io<'_>) {
         if let Some(index) = self.find(key) {
+            if series == Ending::ContinuedElsewhere {
+                io.wal.tell(key, |intake, wal| {
+                    intake.withdraw((key, INTERVAL_MS), wal, io.now_ms)
+                });
+            }
             self.end(index, series, io.now_ms, Departure::Withdrawn, io);
         }
     }
