@@ -451,6 +451,28 @@ fn a_fence_holds_in_later_logs_when_its_own_is_gone() {
 }
 
 #[test]
+fn held_samples_are_a_backlog_at_a_stop_even_if_they_are_dated_ahead() {
+    for ahead_ms in [0, 60_000] {
+        let mut node = Node::new();
+        node.start(1, "");
+        node.hold_back(&[[7].into()], &[Position::new(LIVE_SEGMENT, 0)]);
+        let held = Scrape {
+            timestamp_ms: START_MS + ahead_ms,
+            ..Scrape::clone(&record(7, "a", 1))
+        };
+        node.shards[0].wal.append(held.into(), 0);
+        node.shards[0].delivery.flush();
+        assert!(node.run(1_000).is_empty());
+        assert!(node.stats().endpoints[0].has_backlog(), "{ahead_ms}");
+
+        let now = node.now();
+        node.shards[0].delivery.release(1, &[], now);
+        assert_eq!(node.run(1_000), [1]);
+        assert!(!node.stats().endpoints[0].has_backlog());
+    }
+}
+
+#[test]
 fn a_log_that_shares_its_numbers_with_the_live_one_is_older_than_any_fence() {
     let mut node = Node::new();
     node.seal(1, LIVE_SEGMENT + 5, &[record(7, "a", 1)]);

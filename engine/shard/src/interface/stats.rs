@@ -137,6 +137,13 @@ pub struct EndpointStats {
 }
 
 impl EndpointStats {
+    /// Whether samples are unsent. A flushing queue is drained although fences hold samples back,
+    /// and those have no lag if they are dated ahead, like aggregation's last results.
+    #[doc(hidden)]
+    pub fn has_backlog(&self) -> bool {
+        !self.is_drained || self.stats.timestamp_ms_oldest_pending.is_some()
+    }
+
     /// What decides whether other nodes wait for these queues.
     #[doc(hidden)]
     pub fn states(stats: Vec<Self>) -> Vec<QueueState> {

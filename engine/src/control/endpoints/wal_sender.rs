@@ -107,7 +107,7 @@ impl WalStats {
         let unacknowledged = self
             .endpoints
             .iter()
-            .filter(|endpoint| !endpoint.is_drained || endpoint.lag_ms > 0);
+            .filter(|endpoint| endpoint.has_backlog());
         unacknowledged
             .map(|stats| stats.identity.as_str())
             .collect()

@@ -526,7 +526,7 @@ impl OpenWal {
         let unacknowledged = self
             .stats(now_ms)
             .into_iter()
-            .filter(|stats| !stats.is_drained || stats.lag_ms > 0);
+            .filter(EndpointStats::has_backlog);
         Vec::from_iter(BTreeSet::from_iter(
             unacknowledged.map(|stats| stats.identity),
         ))

@@ -60,11 +60,11 @@ pub(super) fn run(arguments: &SendArguments, format: OutputFormat) -> Result<u8,
     let stats = ringscrape_engine::internal::send_wal(&dir, &config.endpoints(), timeout);
     let mut view = SendView::default();
     for part in stats.map_err(|error| other(&error))? {
-        let endpoint = view.endpoints.entry(part.identity).or_default();
+        let endpoint = view.endpoints.entry(part.identity.clone()).or_default();
         endpoint.acknowledged += part.stats.samples_sent;
         endpoint.refused += part.stats.samples_failed();
         endpoint.doubtful += part.stats.samples_resent;
-        endpoint.has_unsent |= !part.is_drained;
+        endpoint.has_unsent |= part.has_backlog();
     }
     // Every shard saves a position (cursor) for every endpoint, so the first shard's cursors are
     // enough to list the endpoints.
