@@ -88,6 +88,8 @@ pub(super) struct Books {
     pub(super) results_lost: Vec<(Ms, Ms)>,
     /// The nodes whose own staleness markers may be among those, and when they were lost.
     pub(super) markers_lost: Vec<(NodeId, Ms)>,
+    /// From the end of a node's oldest interval without results, until it was killed or paused.
+    pub(super) results_delayed: Vec<(Ms, Ms)>,
     /// When each node started with an empty disk, under a name that it has had before.
     pub(super) empty_starts: Vec<(NodeId, Ms)>,
     /// The nodes that were killed together with all others after they had given their targets up.

@@ -70,7 +70,23 @@ impl Drill {
             self.kills
                 .push((id, self.nodes[id].paused_ms.unwrap_or(self.now_ms)));
             self.books.keep_moving_wals(id, Limit::KilledInMove);
+            self.note_delayed_results(id);
             self.kill(id);
+        }
+    }
+
+    /// Notes for how long a node's results have been waiting for a peer when it is interrupted.
+    fn note_delayed_results(&mut self, id: NodeId) {
+        let node = &self.nodes[id];
+        let own_wal = node.wals.get(&None);
+        let Some(aggregation) = own_wal.and_then(|wal| wal.aggregation.as_ref()) else {
+            return;
+        };
+        let at_ms = node.paused_ms.unwrap_or(self.now_ms);
+        let rules = aggregation.rules.settings().rules.iter();
+        let lag_ms = rules.filter_map(|rule| rule.stats().lag_ms(at_ms)).max();
+        if let Some(lag_ms @ 1..) = lag_ms {
+            self.books.results_delayed.push((at_ms - lag_ms, at_ms));
         }
     }
 
@@ -159,7 +175,10 @@ impl Drill {
                 node.start_ms = Some(now_ms + 300);
                 self.crash(id);
             }
-            Kind::Pause if is_first && node.is_up() => node.paused_ms = Some(now_ms),
+            Kind::Pause if is_first && node.is_up() => {
+                node.paused_ms = Some(now_ms);
+                self.note_delayed_results(id);
+            }
             Kind::Pause if is_last => node.paused_ms = None,
             Kind::RestartAll if is_first => self.restart_all(fault),
             // It lasts until the old processes have ended, and a new one has targets.

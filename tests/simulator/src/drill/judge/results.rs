@@ -27,6 +27,8 @@ const TAKEOVER_MS: Ms = DETECTION_MS * 3 / 2 + 2 * SECOND + INTERVAL_MS;
 
 /// For how long a handed-over target counts if no node scrapes it.
 const UNASSIGNED_MS: Ms = 15 * SECOND;
+/// For how long results may wait for a peer.
+const DELAY_MS_MAX: Ms = 32 * SECOND;
 /// No increase of an interval comes near this, unless a first value counts.
 const JUMP_MIN: f64 = 100_000.0;
 
@@ -296,6 +298,10 @@ impl Drill {
         }
         for pause in self.faults.iter().filter(|fault| fault.kind == Kind::Pause) {
             crash(pause.from_ms, pause.to_ms);
+        }
+        for &(from_ms, until_ms) in &self.books.results_delayed {
+            let from_ms = from_ms.max(until_ms - DELAY_MS_MAX);
+            windows.push((from_ms..=until_ms, None, Limit::ResultsAfterCrash));
         }
         for (from_ms, until_ms) in &self.books.results_lost {
             windows.push((*from_ms..=*until_ms + TAKEOVER_MS, None, Limit::ResultsLost));

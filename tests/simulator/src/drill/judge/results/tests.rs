@@ -84,6 +84,19 @@ fn a_revived_target_excuses_only_its_own_part_of_a_sum_and_only_in_its_time() {
 }
 
 #[test]
+fn a_crash_excuses_earlier_results_only_if_they_were_waiting_and_not_for_too_long() {
+    let passes_with = |from_ms, until_ms| {
+        let mut drill = ended_run();
+        drill.books.results_delayed.push((from_ms, until_ms));
+        let windows = drill.windows(&BTreeMap::new(), RULE_MS);
+        passes(&drill, &windows, START_MS, -DOUBTFUL_VALUE)
+    };
+    assert!(passes_with(END_MS, END_MS + DELAY_MS_MAX));
+    assert!(!passes_with(END_MS, END_MS + DELAY_MS_MAX + 1));
+    assert!(!passes_with(END_MS + RULE_MS, END_MS + 2 * RULE_MS));
+}
+
+#[test]
 fn a_new_target_may_miss_a_sum_for_one_scrape_interval_if_a_node_does_not_return() {
     let mut drill = ended_run();
     let stopped_ms = END_MS - 3 * RULE_MS;
