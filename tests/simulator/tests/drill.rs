@@ -165,6 +165,10 @@ const RARE_SHAPED: &[u64] = &[
     132814793, // Old labels return in a rollout, after their handover has expired.
     102169482, // A target without inputs fails on one node, moves on, and then gets a new series.
     52090520, // A sample with its own timestamp is in an open batch when all are killed.
+    224251993, // A handover is forwarded by a node that does not know yet that it is the owner.
+    224251252, // Old labels are about to return, and are withdrawn after their handover.
+    600001235, // A node stops while a fence holds only markers that are dated ahead.
+    610000178, // A node is paused while its results wait for the state of a revived target.
 ];
 
 #[test]
