@@ -169,6 +169,8 @@ const RARE_SHAPED: &[u64] = &[
     224251252, // Old labels are about to return, and are withdrawn after their handover.
     600001235, // A node stops while a fence holds only markers that are dated ahead.
     610000178, // A node is paused while its results wait for the state of a revived target.
+    610001015, // A node is killed while its results wait for a dead peer without targets.
+    610000918, // A node stops with a full disk, which has space again before the process ends.
 ];
 
 #[test]

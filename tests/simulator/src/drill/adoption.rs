@@ -119,6 +119,10 @@ impl Drill {
             folder.destinations = Destination::of_all(&node.endpoints);
         }
         open.stop(self.now_ms);
+        // The disk may have space again by the time that the process ends.
+        if wal.is_none() && open.is_suspended() {
+            self.lose_unwritten_results(id, self.now_ms);
+        }
         open.end(&mut self.books, self.now_ms);
     }
 

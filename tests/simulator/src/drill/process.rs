@@ -210,16 +210,9 @@ impl Drill {
                 .min()
                 .map(|from_ms| (from_ms, ended_ms));
             if node.volume.is_full.load(Relaxed) || node.wals.values().any(OpenWal::is_suspended) {
-                // The lag does not tell, because a WAL that has moved counts as sent.
-                let full = self
-                    .faults
-                    .iter()
-                    .filter(|fault| fault.kind == Kind::FullDisk && fault.from_ms <= ended_ms);
-                let since_ms = full.map(|fault| fault.from_ms).min().unwrap_or(ended_ms);
-                self.books.results_lost.push((since_ms - SECOND, ended_ms));
-                self.books.markers_lost.push((id, ended_ms));
+                self.lose_unwritten_results(id, ended_ms);
             }
-            for wal in std::mem::take(&mut node.wals).into_values() {
+            for wal in std::mem::take(&mut self.nodes[id].wals).into_values() {
                 wal.end(&mut self.books, ended_ms);
             }
             if self.is_disk_full(id) || self.nodes[id].are_runs_old {
@@ -228,6 +221,18 @@ impl Drill {
             self.reset_streams(id);
             self.note(id, format_args!("has ended"));
         }
+    }
+
+    /// Notes that a node's WAL has ended with the results that a full disk had kept in memory.
+    pub(super) fn lose_unwritten_results(&mut self, id: NodeId, ended_ms: Ms) {
+        // The lag does not tell since when, because a WAL that has moved counts as sent.
+        let full = self
+            .faults
+            .iter()
+            .filter(|fault| fault.kind == Kind::FullDisk && fault.from_ms <= ended_ms);
+        let since_ms = full.map(|fault| fault.from_ms).min().unwrap_or(ended_ms);
+        self.books.results_lost.push((since_ms - SECOND, ended_ms));
+        self.books.markers_lost.push((id, ended_ms));
     }
 
     /// Replaces the disk of a node that is off. After a planned stop, only the WALs that the node
