@@ -171,6 +171,7 @@ const RARE_SHAPED: &[u64] = &[
     610000178, // A node is paused while its results wait for the state of a revived target.
     610001015, // A node is killed while its results wait for a dead peer without targets.
     610000918, // A node stops with a full disk, which has space again before the process ends.
+    620002500, // After a crash, a returned target's first known sample is a repeat.
 ];
 
 #[test]

@@ -84,10 +84,11 @@ impl Collector {
     fn add_sample(
         &mut self,
         slot: u32,
-        mut sample: Sample,
+        scraped: Sample,
         step: &RecordContext,
         mut counts_first: bool,
     ) {
+        let mut sample = scraped;
         let index = slot as usize;
         let known_ms = self.inputs.list[index].at_ms;
         let source = self.inputs.list[index].source;
@@ -107,6 +108,8 @@ impl Collector {
                 self.count_held_value(slot);
                 self.inputs.reset(slot);
                 counts_first = false;
+                // Other nodes have counted the input beyond the value that a repeat would keep.
+                sample = scraped;
             }
             self.inputs.list[index].source = step.source;
         }

@@ -370,6 +370,27 @@ fn a_withdrawn_target_counts_here_if_no_other_node_gets_its_handover() {
 }
 
 #[test]
+fn a_repeat_does_not_bring_back_the_value_from_before_another_owner() {
+    let mut process = Process::new("match: x, by: [job], outputs: [increase]", 1, Some("a"));
+    process.append(stamped(scrape(1, 5, &[("x", 100.0)]), &[Some(4)]));
+    process.run_until(6);
+    let Shard { intake, wal, .. } = process.shard(1);
+    let handover = ("b".into(), scrape(1, 5, &[("x", 0.0)]).into());
+    intake.hand_over(handover, (ms(7), ms(10)), wal, ms(6));
+    process.run_until(20);
+    // The first scrape after the target's return was waiting in memory at a crash.
+    process.append(stamped(scrape(1, 25, &[("x", 500.0)]), &[None]));
+    process.run_until(26);
+    process.append(stamped(scrape(1, 30, &[("x", 510.0)]), &[Some(29)]));
+    process.run_until(30);
+    assert!(
+        process.series("").ends_with(" 30:10"),
+        "{}",
+        process.series("")
+    );
+}
+
+#[test]
 fn a_damaged_checkpoint_is_refused() {
     let mut process = Process::new(TOTAL, 2, None);
     process.scrape(1, 5, &[("x", 1.0)]);
