@@ -1,6 +1,6 @@
 //! Receives handovers from other nodes, and forwards those whose targets have already moved on.
 
-use super::unclaimed::{UnclaimedBatch, final_owners};
+use super::unclaimed::{UnclaimedBatch, current_and_future_views, final_owners};
 use super::{Custody, Pending};
 use crate::catalog::{LastScrapes, TargetCatalog, target_keys};
 use crate::effects::{Effect, HandoverEvent, Reply, Ticket};
@@ -60,6 +60,9 @@ impl Custody {
         let saved =
             awaited_wal.map(|wal| self.close_handover_fence(wal, &Vec::from_iter(all), now));
         self.notify_shards(HandoverEvent::TakenOver, batch.scrapes.clone());
+        if !matches!(handover.kind, HandoverKind::PassOn { .. }) {
+            self.release_past_targets(&batch, jobs, timeline);
+        }
         let view = timeline.view_at(i64::MAX);
         let mut tickets = Vec::from_iter(saved);
         match handover.kind {
@@ -99,6 +102,26 @@ impl Custody {
             }
         }
         tickets
+    }
+
+    /// Tells the shards of the targets whose handover is so late that they have moved on since
+    /// their next slot here. Aggregation would otherwise count them beside their present owner.
+    fn release_past_targets(
+        &mut self,
+        batch: &UnclaimedBatch,
+        jobs: &dyn TargetCatalog,
+        timeline: &Timeline,
+    ) {
+        let mut next_owners = jobs.next_owners(&batch.scrapes, timeline).into_iter();
+        let mut past = batch.scrapes.clone();
+        past.retain(|_| next_owners.next() == Some(Some(&self.node_name)));
+        for view in current_and_future_views(timeline, self.now) {
+            let mut owners = jobs.owners(&past, view).into_iter();
+            past.retain(
+                |_| matches!(owners.next(), Some(Owner::Node(name)) if name != self.node_name),
+            );
+        }
+        self.notify_shards(HandoverEvent::PassedOn(self.now.unix_ms), past);
     }
 
     /// Keeps the forwarded targets that another node is going to scrape, and passes them on once a
@@ -240,10 +263,22 @@ mod tests {
     use ringscrape_cluster::fitness::unclaimed::{BorrowState, PROPAGATION_MS};
     use ringscrape_wal::definition::{Layout, Route};
 
-    /// Jobs that have found all targets, and give them to the named node.
-    struct OwnedBy(&'static str);
+    /// Jobs that have found all targets.
+    struct Owners {
+        /// The owner of the slot after the handover's scrape.
+        next: &'static str,
+        /// The owner in the current view and all later ones.
+        present: &'static str,
+    }
 
-    impl TargetCatalog for OwnedBy {
+    fn owned_by(node: &'static str) -> Owners {
+        Owners {
+            next: node,
+            present: node,
+        }
+    }
+
+    impl TargetCatalog for Owners {
         fn has_target(&self, _: &Scrape) -> bool {
             true
         }
@@ -257,11 +292,11 @@ mod tests {
         }
 
         fn owners(&self, all: &[Arc<Scrape>], _: &View) -> Vec<Owner> {
-            vec![Owner::Node(self.0.to_owned()); all.len()]
+            vec![Owner::Node(self.present.to_owned()); all.len()]
         }
 
         fn next_owners<'a>(&self, all: &[Arc<Scrape>], _: &'a Timeline) -> Vec<Option<&'a str>> {
-            vec![Some(self.0); all.len()]
+            vec![Some(self.next); all.len()]
         }
 
         fn loans(&self, all: &[Arc<Scrape>]) -> Vec<Option<BorrowState>> {
@@ -275,14 +310,19 @@ mod tests {
         }
     }
 
-    /// The nodes to which node `me` sends a forwarded handover, if its timeline has the first owner
-    /// when that arrives, and the second one a moment later.
-    fn passed_on_to(first: &'static str, second: &'static str) -> Vec<String> {
-        let at = |ms: u64| Now {
+    fn at(ms: u64) -> Now {
+        Now {
             unix_ms: 1_800_000_000_000 + ms as i64,
             monotonic_ms: ms,
-        };
-        let timeline = Timeline::new("me".into(), vec![(i64::MIN, Arc::default())]);
+        }
+    }
+
+    fn timeline() -> Timeline {
+        Timeline::new("me".into(), vec![(i64::MIN, Arc::default())])
+    }
+
+    /// The node `me`, which has just received a forwarded handover.
+    fn receive(mut jobs: Owners) -> Custody {
         let last = Scrape {
             target: Target::new(1, Box::default()),
             route: Route::new(["a"]),
@@ -303,8 +343,14 @@ mod tests {
             scrapes: vec![last.into()],
         };
         let mut custody = Custody::new("me", 1, PreviousRun::default(), at(0));
-        custody.take_over(handover, &mut OwnedBy(first), &timeline, at(0));
+        custody.take_over(handover, &mut jobs, &timeline(), at(0));
+        custody
+    }
 
+    /// The nodes to which the handover goes on, if the receiver's timeline has the first owner when
+    /// it arrives, and the second one a moment later.
+    fn passed_on_to(first: &'static str, second: &'static str) -> Vec<String> {
+        let mut custody = receive(owned_by(first));
         let now = at(PROPAGATION_MS);
         custody.tick(now);
         let mut receivers = Vec::new();
@@ -315,7 +361,7 @@ mod tests {
                     custody.reply(ticket, Reply::Failed, now);
                 }
                 Effect::ResolveUnclaimed => {
-                    custody.resolve_unclaimed(&mut OwnedBy(second), &timeline, now);
+                    custody.resolve_unclaimed(&mut owned_by(second), &timeline(), now);
                 }
                 Effect::SendHandover(_, to, ..) => receivers.push(to),
                 _ => {}
@@ -331,5 +377,21 @@ mod tests {
         assert_eq!(passed_on_to("third", "third"), ["third"]);
         assert!(passed_on_to("sender", "me").is_empty());
         assert!(passed_on_to("me", "me").is_empty());
+    }
+
+    #[test]
+    fn a_late_handover_is_released_if_its_target_has_moved_on() {
+        let is_released = |present| {
+            let effects = receive(Owners {
+                next: "me",
+                present,
+            })
+            .take_effects();
+            effects
+                .iter()
+                .any(|effect| matches!(effect, Effect::NotifyShards(HandoverEvent::PassedOn(_), _)))
+        };
+        assert!(is_released("other"));
+        assert!(!is_released("me"));
     }
 }

@@ -109,7 +109,10 @@ impl UnclaimedBatch {
 }
 
 /// The current view, and those that are agreed for later.
-fn current_and_future_views(timeline: &Timeline, now: Now) -> impl Iterator<Item = &View> {
+pub(super) fn current_and_future_views(
+    timeline: &Timeline,
+    now: Now,
+) -> impl Iterator<Item = &View> {
     let times = std::iter::successors(Some(now.unix_ms), |at| timeline.next_change_ms(*at));
     times.map(|at_ms| &**timeline.view_at(at_ms))
 }
