@@ -118,7 +118,8 @@ impl FenceOpening {
 pub enum HandoverEvent {
     /// This node has received the targets' handover.
     TakenOver,
-    /// This node has passed the targets on to another node at this time.
+    /// This node has passed the targets on to another node at this time, or has found that their
+    /// handover was misdirected.
     PassedOn(i64),
     /// The handover to the targets' new owner has failed.
     NotHandedOver,

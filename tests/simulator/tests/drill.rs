@@ -173,6 +173,7 @@ const RARE_SHAPED: &[u64] = &[
     610000918, // A node stops with a full disk, which has space again before the process ends.
     620002500, // After a crash, a returned target's first known sample is a repeat.
     620003124, // A paused node's handover is forwarded to the owner of a slot that is long past.
+    620003770, // A move is called off by a restart of all nodes, after its handover.
 ];
 
 #[test]

@@ -1,6 +1,6 @@
 //! Receives handovers from other nodes, and forwards those whose targets have already moved on.
 
-use super::unclaimed::{UnclaimedBatch, current_and_future_views, final_owners};
+use super::unclaimed::{UnclaimedBatch, final_owners};
 use super::{Custody, Pending};
 use crate::catalog::{LastScrapes, TargetCatalog, target_keys};
 use crate::effects::{Effect, HandoverEvent, Reply, Ticket};
@@ -61,7 +61,7 @@ impl Custody {
             awaited_wal.map(|wal| self.close_handover_fence(wal, &Vec::from_iter(all), now));
         self.notify_shards(HandoverEvent::TakenOver, batch.scrapes.clone());
         if !matches!(handover.kind, HandoverKind::PassOn { .. }) {
-            self.release_past_targets(&batch, jobs, timeline);
+            self.note_misdirected(&batch.scrapes, jobs, timeline);
         }
         let view = timeline.view_at(i64::MAX);
         let mut tickets = Vec::from_iter(saved);
@@ -78,7 +78,7 @@ impl Custody {
             }
             HandoverKind::Forward { has_same_keys, .. } => {
                 if has_same_keys {
-                    self.keep_misdirected_targets(&batch, jobs, timeline);
+                    self.redirect_forwarded(&batch, jobs, timeline);
                 }
                 let mut owners = jobs.owners(&batch.scrapes, view).into_iter();
                 batch
@@ -102,52 +102,6 @@ impl Custody {
             }
         }
         tickets
-    }
-
-    /// Tells the shards of the targets whose handover is so late that they have moved on since
-    /// their next slot here. Aggregation would otherwise count them beside their present owner.
-    fn release_past_targets(
-        &mut self,
-        batch: &UnclaimedBatch,
-        jobs: &dyn TargetCatalog,
-        timeline: &Timeline,
-    ) {
-        let mut next_owners = jobs.next_owners(&batch.scrapes, timeline).into_iter();
-        let mut past = batch.scrapes.clone();
-        past.retain(|_| next_owners.next() == Some(Some(&self.node_name)));
-        for view in current_and_future_views(timeline, self.now) {
-            let mut owners = jobs.owners(&past, view).into_iter();
-            past.retain(
-                |_| matches!(owners.next(), Some(Owner::Node(name)) if name != self.node_name),
-            );
-        }
-        self.notify_shards(HandoverEvent::PassedOn(self.now.unix_ms), past);
-    }
-
-    /// Keeps the forwarded targets that another node is going to scrape, and passes them on once a
-    /// change of owners has had time to spread. Until then it is unknown whether this node or the
-    /// sender has the older timeline, and this node's aggregation includes the targets.
-    fn keep_misdirected_targets(
-        &mut self,
-        batch: &UnclaimedBatch,
-        jobs: &dyn TargetCatalog,
-        timeline: &Timeline,
-    ) {
-        let next_owners = jobs.next_owners(&batch.scrapes, timeline);
-        let last_owners = jobs.owners(&batch.scrapes, timeline.view_at(i64::MAX));
-        let mut scrapes = Vec::new();
-        for ((last, next_owner), owner) in batch.scrapes.iter().zip(next_owners).zip(last_owners) {
-            if let Owner::Node(name) = owner
-                && name != self.node_name
-                && next_owner == Some(&name)
-            {
-                scrapes.push(last.clone());
-            }
-        }
-        let from = batch.previous_owner.clone();
-        let mut misdirected = UnclaimedBatch::new(from, batch.handover_id, scrapes, self.now);
-        misdirected.ask_owners_soon(self.now);
-        self.keep_unclaimed(misdirected);
     }
 
     /// Forwards the last scrapes of targets that move on before this node has scraped them once.
@@ -253,145 +207,4 @@ fn first_slot_owner<'a>(
     })?;
     Arc::make_mut(&mut successor[0]).timestamp_ms = from_ms;
     jobs.next_owners(&successor, timeline)[0]
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-    use crate::PreviousRun;
-    use ringscrape_cluster::View;
-    use ringscrape_cluster::fitness::unclaimed::{BorrowState, PROPAGATION_MS};
-    use ringscrape_wal::definition::{Layout, Route};
-
-    /// Jobs that have found all targets.
-    struct Owners {
-        /// The owner of the slot after the handover's scrape.
-        next: &'static str,
-        /// The owner in the current view and all later ones.
-        present: &'static str,
-    }
-
-    fn owned_by(node: &'static str) -> Owners {
-        Owners {
-            next: node,
-            present: node,
-        }
-    }
-
-    impl TargetCatalog for Owners {
-        fn has_target(&self, _: &Scrape) -> bool {
-            true
-        }
-
-        fn is_in_use(&self, _: u64) -> bool {
-            true
-        }
-
-        fn successor<'a>(&self, _: &Scrape, _: &'a View) -> Option<(u64, Option<&'a str>)> {
-            None
-        }
-
-        fn owners(&self, all: &[Arc<Scrape>], _: &View) -> Vec<Owner> {
-            vec![Owner::Node(self.present.to_owned()); all.len()]
-        }
-
-        fn next_owners<'a>(&self, all: &[Arc<Scrape>], _: &'a Timeline) -> Vec<Option<&'a str>> {
-            vec![Some(self.next); all.len()]
-        }
-
-        fn loans(&self, all: &[Arc<Scrape>]) -> Vec<Option<BorrowState>> {
-            vec![None; all.len()]
-        }
-
-        fn count_missed_slots(&mut self, _: &[Arc<Scrape>]) {}
-
-        fn common_route(&self) -> Option<Arc<Route>> {
-            None
-        }
-    }
-
-    fn at(ms: u64) -> Now {
-        Now {
-            unix_ms: 1_800_000_000_000 + ms as i64,
-            monotonic_ms: ms,
-        }
-    }
-
-    fn timeline() -> Timeline {
-        Timeline::new("me".into(), vec![(i64::MIN, Arc::default())])
-    }
-
-    /// The node `me`, which has just received a forwarded handover.
-    fn receive(mut jobs: Owners) -> Custody {
-        let last = Scrape {
-            target: Target::new(1, Box::default()),
-            route: Route::new(["a"]),
-            timestamp_ms: at(0).unix_ms,
-            layout: Layout::new(Box::default()),
-            values: Vec::new(),
-            stale: Box::default(),
-            sides: None,
-        };
-        let handover = IncomingHandover {
-            sender: "sender".to_owned(),
-            id: 1,
-            kind: HandoverKind::Forward {
-                from: "previous".to_owned(),
-                id: 2,
-                has_same_keys: true,
-            },
-            scrapes: vec![last.into()],
-        };
-        let mut custody = Custody::new("me", 1, PreviousRun::default(), at(0));
-        custody.take_over(handover, &mut jobs, &timeline(), at(0));
-        custody
-    }
-
-    /// The nodes to which the handover goes on, if the receiver's timeline has the first owner when
-    /// it arrives, and the second one a moment later.
-    fn passed_on_to(first: &'static str, second: &'static str) -> Vec<String> {
-        let mut custody = receive(owned_by(first));
-        let now = at(PROPAGATION_MS);
-        custody.tick(now);
-        let mut receivers = Vec::new();
-        let mut effects = custody.take_effects();
-        while let Some(effect) = effects.pop() {
-            match effect {
-                Effect::ListMembers(ticket) | Effect::AskOwners(ticket, ..) => {
-                    custody.reply(ticket, Reply::Failed, now);
-                }
-                Effect::ResolveUnclaimed => {
-                    custody.resolve_unclaimed(&mut owned_by(second), &timeline(), now);
-                }
-                Effect::SendHandover(_, to, ..) => receivers.push(to),
-                _ => {}
-            }
-            effects.extend(custody.take_effects());
-        }
-        receivers
-    }
-
-    #[test]
-    fn a_forwarded_handover_goes_on_to_the_owner_whichever_timeline_was_older() {
-        assert_eq!(passed_on_to("sender", "sender"), ["sender"]);
-        assert_eq!(passed_on_to("third", "third"), ["third"]);
-        assert!(passed_on_to("sender", "me").is_empty());
-        assert!(passed_on_to("me", "me").is_empty());
-    }
-
-    #[test]
-    fn a_late_handover_is_released_if_its_target_has_moved_on() {
-        let is_released = |present| {
-            let effects = receive(Owners {
-                next: "me",
-                present,
-            })
-            .take_effects();
-            effects
-                .iter()
-                .any(|effect| matches!(effect, Effect::NotifyShards(HandoverEvent::PassedOn(_), _)))
-        };
-        assert!(is_released("other"));
-        assert!(!is_released("me"));
-    }
 }

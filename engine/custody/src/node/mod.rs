@@ -3,7 +3,7 @@
 //!
 //! The submodules implement its parts:
 //!
-//! - `outgoing`, `incoming` and `unclaimed` hand targets over.
+//! - `outgoing`, `incoming`, `misdirected` and `unclaimed` hand targets over.
 //! - `closing`, `unannounced` and `bootstrap` close fences.
 //! - `requests`, `stalls`, `notices` and `silence` open fences, and `reclosing` closes them again.
 //! - `watchers` and `responses` serve the requests of nodes whose fences wait for this one.
@@ -21,6 +21,7 @@ mod departure;
 mod incoming;
 mod leaving;
 mod minority;
+mod misdirected;
 mod missed_slots;
 mod notices;
 mod outgoing;
@@ -146,6 +147,7 @@ pub struct Custody {
     outgoing_handovers: outgoing::OutgoingHandovers,
     /// The handed-over targets that this node's discovery has not found.
     unclaimed_batches: Vec<unclaimed::UnclaimedBatch>,
+    misdirected: misdirected::MisdirectedHandovers,
     renaming: Option<renaming::PendingRename>,
     /// The received handovers whose fences are being saved, each with the time at which it is
     /// confirmed even if saving has not finished.
@@ -371,6 +373,7 @@ impl Custody {
             ),
             outgoing_handovers: Default::default(),
             unclaimed_batches: Vec::new(),
+            misdirected: Default::default(),
             leaving: None,
             renaming: previous.name.filter(|name| name != me).map(|former| {
                 renaming::PendingRename {
@@ -559,6 +562,7 @@ impl Custody {
             self.outgoing_handovers.due_ms(),
             self.renaming.as_ref().map(|renaming| renaming.due_ms),
             self.unconfirmed_handovers.values().min().copied(),
+            self.misdirected.due_ms(),
             self.unclaimed_batches
                 .iter()
                 .filter_map(|batch| batch.due_ms())
@@ -574,6 +578,7 @@ impl Custody {
         self.confirm_handovers_if_due();
         self.announce_name_if_due();
         self.ask_owners_if_due();
+        self.review_misdirected_if_due();
         self.hold_unannounced();
         self.review_bootstraps_if_due();
         self.watch_if_due();

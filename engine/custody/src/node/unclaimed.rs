@@ -109,10 +109,7 @@ impl UnclaimedBatch {
 }
 
 /// The current view, and those that are agreed for later.
-pub(super) fn current_and_future_views(
-    timeline: &Timeline,
-    now: Now,
-) -> impl Iterator<Item = &View> {
+fn current_and_future_views(timeline: &Timeline, now: Now) -> impl Iterator<Item = &View> {
     let times = std::iter::successors(Some(now.unix_ms), |at| timeline.next_change_ms(*at));
     times.map(|at_ms| &**timeline.view_at(at_ms))
 }
@@ -181,6 +178,7 @@ impl Custody {
         now: Now,
     ) -> Vec<u64> {
         self.now = now;
+        self.release_misdirected(jobs, timeline);
         let mut keys_to_give_back = Vec::new();
         let mut newest_ms = BTreeMap::new();
         if self
