@@ -412,6 +412,9 @@ impl Collector {
                     self.add_missed_increase(slot, self.inputs.list[slot as usize].value, first);
                 }
             }
+            if self.sources[number].last_ms < last_ms {
+                self.release_kept_target(snapshot.source.key, None);
+            }
             let known = &mut self.sources[number];
             let left_ms = if is_copy { known.from_ms } else { from_ms };
             snapshot.source.from_ms = from_ms.max(known.from_ms);

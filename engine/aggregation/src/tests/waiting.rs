@@ -83,6 +83,28 @@ fn results_go_on_without_a_node_that_stays_away() {
 }
 
 #[test]
+fn a_kept_target_that_is_handed_back_has_counted_on_its_other_owner_meanwhile() {
+    let [mut a, mut b] = after_a_stop();
+    b.scrape(1, 53, &[("x", 153.0)]);
+    b.run_until(53);
+    let Shard { intake, wal, .. } = b.shard(1);
+    let handover = ("a".into(), scrape(1, 53, &[("x", 0.0)]).into());
+    intake.hand_over(handover, (ms(54), ms(58)), wal, ms(54));
+    b.run_until(54);
+    let (_, handover) = b.shard(1).intake.take_handovers(ms(54)).next().unwrap();
+    a.restart(34, 1);
+    a.run_until(54);
+    let Shard { intake, wal, .. } = a.shard(1);
+    intake.receive_handover(&handover, true, wal, ms(54));
+    a.scrape(1, 58, &[("x", 158.0)]);
+    a.run_until(60);
+    assert_eq!(
+        a.series("sum job=j ringscrape_node=a"),
+        "10:108 19.998:108 20:108 30:end 60:158"
+    );
+}
+
+#[test]
 fn damaged_requests_and_answers_stop_no_results() {
     for (at, bits) in (0..160).flat_map(|at| [(at, 0x01), (at, 0xc0)]) {
         let damaged = |mut bytes: Vec<u8>| {
