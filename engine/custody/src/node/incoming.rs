@@ -70,6 +70,7 @@ impl Custody {
                 self.missed_slots
                     .record_handover(&target_keys(&batch.scrapes));
                 self.forward_transit_targets(&batch, jobs, timeline);
+                self.return_passing_targets(&batch, jobs, timeline);
                 self.forward_replaced_targets(&mut batch, jobs, timeline);
                 let ticket = self.new_ticket();
                 tickets.push(ticket);

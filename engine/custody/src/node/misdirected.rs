@@ -1,13 +1,14 @@
-//! Handles *misdirected* handovers, whose targets this node has discovered but does not get.
+//! Handles *misdirected* handovers, whose targets this node has discovered but will not scrape.
 //!
 //! A move may be changed or called off while its handover is under way, and a paused node sends its
 //! handovers late. Aggregation counts a target from its handover on, so it would count twice. But
-//! this node's timeline may also be the older one, so nothing is decided at once.
+//! this node's timeline may also be the older one, so it first waits for news.
 
 use super::Custody;
 use super::unclaimed::UnclaimedBatch;
 use crate::catalog::{LastScrapes, TargetCatalog};
 use crate::effects::{Effect, HandoverEvent};
+use ringscrape_aggregation::forwarded_handover;
 use ringscrape_cluster::fitness::unclaimed::Owner;
 use ringscrape_cluster::{Now, Timeline};
 use std::collections::VecDeque;
@@ -31,6 +32,24 @@ impl MisdirectedHandovers {
     }
 }
 
+/// Whether this node owns each target in any view from `since_ms` on.
+fn are_owned_since(
+    since_ms: i64,
+    scrapes: &LastScrapes,
+    jobs: &dyn TargetCatalog,
+    timeline: &Timeline,
+) -> Vec<bool> {
+    let me = Owner::Node(timeline.me().to_string());
+    let mut are_owned = vec![false; scrapes.len()];
+    for at_ms in std::iter::successors(Some(since_ms), |at_ms| timeline.next_change_ms(*at_ms)) {
+        let owners = jobs.owners(scrapes, timeline.view_at(at_ms));
+        for (is_owned, owner) in are_owned.iter_mut().zip(owners) {
+            *is_owned |= owner == me;
+        }
+    }
+    are_owned
+}
+
 /// The discovered targets that this node owns in no view from `since_ms` on.
 fn never_owned(
     mut scrapes: LastScrapes,
@@ -38,12 +57,8 @@ fn never_owned(
     jobs: &dyn TargetCatalog,
     timeline: &Timeline,
 ) -> LastScrapes {
-    let me = Some(Owner::Node(timeline.me().to_string()));
-    for at_ms in std::iter::successors(Some(since_ms), |at_ms| timeline.next_change_ms(*at_ms)) {
-        let mut owners = jobs.owners(&scrapes, timeline.view_at(at_ms)).into_iter();
-        scrapes.retain(|_| owners.next() != me);
-    }
-    scrapes.retain(|last| jobs.has_target(last));
+    let mut are_owned = are_owned_since(since_ms, &scrapes, jobs, timeline).into_iter();
+    scrapes.retain(|last| are_owned.next() == Some(false) && jobs.has_target(last));
     scrapes
 }
 
@@ -78,6 +93,27 @@ impl Custody {
             let scrapes = never_owned(scrapes, arrived.unix_ms, jobs, timeline);
             self.notify_shards(HandoverEvent::PassedOn(self.now.unix_ms), scrapes);
         }
+    }
+
+    /// Hands back the targets that this node owns so briefly that their next slot is again their
+    /// previous owner's. This timeline has their move, so there is no need to wait.
+    pub(super) fn return_passing_targets(
+        &mut self,
+        batch: &UnclaimedBatch,
+        jobs: &dyn TargetCatalog,
+        timeline: &Timeline,
+    ) {
+        let now_ms = self.now.unix_ms;
+        let mut owners = jobs.next_owners(&batch.scrapes, timeline).into_iter();
+        let mut scrapes = batch.scrapes.clone();
+        scrapes.retain(|_| owners.next() == Some(Some(&batch.previous_owner)));
+        let are_owned = are_owned_since(now_ms, &scrapes, jobs, timeline);
+        let are_kept = are_owned_since(i64::MAX, &scrapes, jobs, timeline);
+        let mut ownership = are_owned.into_iter().zip(are_kept);
+        scrapes.retain(|_| ownership.next() == Some((true, false)));
+        let passed = scrapes.iter().map(|last| forwarded_handover(last, now_ms));
+        self.hand_over(&batch.previous_owner, passed.collect(), self.now);
+        self.notify_shards(HandoverEvent::PassedOn(now_ms), scrapes);
     }
 
     /// Treats the forwarded targets that another node is going to scrape like unclaimed ones, which
@@ -117,10 +153,20 @@ mod tests {
     use ringscrape_wal::scrape::Scrape;
     use std::sync::Arc;
 
-    /// Jobs that have found all targets, and give them to the named node.
-    struct OwnedBy(&'static str);
+    /// Jobs that have found all targets.
+    struct Jobs {
+        /// The owner of the next slot, and of all views but `own_view`.
+        owner: &'static str,
+        /// A view in which node `me` owns the targets.
+        own_view: Arc<View>,
+    }
 
-    impl TargetCatalog for OwnedBy {
+    fn owned_by(owner: &'static str) -> Jobs {
+        let own_view = Arc::default();
+        Jobs { owner, own_view }
+    }
+
+    impl TargetCatalog for Jobs {
         fn has_target(&self, _: &Scrape) -> bool {
             true
         }
@@ -133,12 +179,14 @@ mod tests {
             None
         }
 
-        fn owners(&self, all: &[Arc<Scrape>], _: &View) -> Vec<Owner> {
-            vec![Owner::Node(self.0.to_owned()); all.len()]
+        fn owners(&self, all: &[Arc<Scrape>], view: &View) -> Vec<Owner> {
+            let is_own = std::ptr::eq(view, &*self.own_view);
+            let owner = if is_own { "me" } else { self.owner };
+            vec![Owner::Node(owner.to_owned()); all.len()]
         }
 
         fn next_owners<'a>(&self, all: &[Arc<Scrape>], _: &'a Timeline) -> Vec<Option<&'a str>> {
-            vec![Some(self.0); all.len()]
+            vec![Some(self.owner); all.len()]
         }
 
         fn loans(&self, all: &[Arc<Scrape>]) -> Vec<Option<BorrowState>> {
@@ -159,10 +207,7 @@ mod tests {
         }
     }
 
-    /// What node `me` does within `ms` of a handover, if its timeline has the first of the `owners`
-    /// when that arrives, and then the second. Returns the nodes to which it passes the target on,
-    /// and whether its shards stop counting it.
-    fn outcome(kind: HandoverKind, owners: [&'static str; 2], ms: u64) -> (Vec<String>, bool) {
+    fn handover(kind: HandoverKind) -> IncomingHandover {
         let last = Scrape {
             target: Target::new(1, Box::default()),
             route: Route::new(["a"]),
@@ -172,16 +217,22 @@ mod tests {
             stale: Box::default(),
             sides: None,
         };
-        let handover = IncomingHandover {
+        IncomingHandover {
             sender: "sender".to_owned(),
             id: 1,
             kind,
             scrapes: vec![last.into()],
-        };
+        }
+    }
+
+    /// What node `me` does within `ms` of a handover, if its timeline has the first of the `owners`
+    /// when that arrives, and then the second. Returns the nodes to which it passes the target on,
+    /// and whether its shards stop counting it.
+    fn outcome(kind: HandoverKind, owners: [&'static str; 2], ms: u64) -> (Vec<String>, bool) {
         let timeline = Timeline::new("me".into(), vec![(i64::MIN, Arc::default())]);
-        let [mut first, mut second] = owners.map(OwnedBy);
+        let [mut first, mut second] = owners.map(owned_by);
         let mut custody = Custody::new("me", 1, PreviousRun::default(), at(0));
-        custody.take_over(handover, &mut first, &timeline, at(0));
+        custody.take_over(handover(kind), &mut first, &timeline, at(0));
 
         let now = at(ms);
         custody.tick(now);
@@ -227,5 +278,22 @@ mod tests {
         assert!(is_released(["sender", "sender"], TIMELINE_LAG_MS_MAX));
         assert!(!is_released(["sender", "sender"], TIMELINE_LAG_MS_MAX - 1));
         assert!(!is_released(["sender", "me"], TIMELINE_LAG_MS_MAX));
+    }
+
+    #[test]
+    fn a_target_that_only_passes_through_goes_back_at_once() {
+        let is_returned = |is_owned_for_good: bool, knows_of_move: bool| {
+            let mut jobs = owned_by("sender");
+            let mut views = vec![(i64::MIN, Arc::default())];
+            views.extend(knows_of_move.then(|| (at(500).unix_ms, jobs.own_view.clone())));
+            views.extend((!is_owned_for_good).then(|| (at(900).unix_ms, Arc::default())));
+            let timeline = Timeline::new("me".into(), views);
+            let mut custody = Custody::new("me", 1, PreviousRun::default(), at(0));
+            custody.take_over(handover(HandoverKind::Direct), &mut jobs, &timeline, at(0));
+            custody.is_handing_over()
+        };
+        assert!(is_returned(false, true));
+        assert!(!is_returned(false, false));
+        assert!(!is_returned(true, true));
     }
 }
