@@ -49,6 +49,7 @@ const RARE: &[u64] = &[
     56107687,  // A loan ends before the borrower's discovery has found the target.
     226160558, // A WAL moves after its full disk has taken the records that others wait for.
     226161366, // All others restart while a killed node waits to rejoin.
+    630000309, // New labels hold for a moment, in which their owner crashes before it scrapes.
 ];
 
 const RARE_SHAPED: &[u64] = &[

@@ -80,6 +80,9 @@ pub(super) struct Books {
     pub(super) expired: u64,
     /// The faults that have taken a disk out of reach, each with the records that it had then.
     pub(super) absences: Vec<(Fault, BTreeSet<RecordId>)>,
+    /// When a node asked about a target while the cluster had agreed on other labels for it, by
+    /// instance and whether it is the relabelled one.
+    pub(super) replaced: BTreeSet<(usize, bool, Ms)>,
     /// The handovers that have snapshots for aggregation.
     pub(super) handovers: Vec<Arc<Scrape>>,
     /// When each process learned that its cluster has owners, by its node and its start.

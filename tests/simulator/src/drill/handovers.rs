@@ -3,6 +3,7 @@
 
 use super::books::Books;
 use super::job::Job;
+use super::plan::Fault;
 use super::shard::{Last, Shard};
 use super::targets::{JOBS, Target, job_id};
 use super::{Drill, Ms, now};
@@ -186,8 +187,24 @@ impl Drill {
                 .iter()
                 .any(|owner| matches!(owner, Some(Owner::Node(_))));
             self.note_unclaimed(id, &target, &deniers, is_found);
+            if self.has_other_labels(id, &target) {
+                let replaced = (target.instance, target.is_relabelled, self.now_ms);
+                self.books.replaced.insert(replaced);
+            }
         }
         responses
+    }
+
+    /// Whether the settings that are in force give a target other labels, as node `id` knows.
+    fn has_other_labels(&self, id: NodeId, target: &Target) -> bool {
+        let node = &self.nodes[id];
+        let view = node.state.timeline().view_at(self.now_ms);
+        let is_of_node = node.relabels == target.is_relabelled;
+        let own_hash = node.jobs[target.job()].version.hash;
+        self.faults.iter().any(Fault::relabels)
+            && view
+                .job(job_id(target.job()))
+                .is_some_and(|ring| ring.is_in_force(own_hash) != is_of_node)
     }
 
     /// Carries out `Effect::Settle`.

@@ -63,17 +63,6 @@ impl Drill {
             {
                 Some(Limit::BlindWitness)
             }
-            // New labels make a new target. The old one ends, even if the change is then undone.
-            FalseMarker
-                if self
-                    .blind(instance)
-                    .any(|fault| (fault.from_ms..fault.to_ms).contains(&from_ms))
-                    && self.faults.iter().any(|fault| {
-                        fault.relabels() && (fault.from_ms..fault.to_ms).contains(&from_ms)
-                    }) =>
-            {
-                Some(Limit::NewTargetUnseen)
-            }
             _ if self.was_revived(instance) => Some(Limit::RemovedTargetRevived),
             _ => None,
         })

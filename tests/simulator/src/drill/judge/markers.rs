@@ -95,7 +95,11 @@ impl Drill {
                 // After a pause, markers get the time of the slot in which the target was removed.
                 let was_paused = self.is_around(&SILENCES, next.timestamp_ms);
                 let end_ms = next.timestamp_ms + i64::from(was_paused) * self.world.interval_ms;
+                // New labels end the old target, even if they are withdrawn before any scrape.
+                let since_last =
+                    (instance, is_relabelled, last_ms)..=(instance, is_relabelled, end_ms);
                 let has_ended = removed_ms.is_some_and(|at_ms| at_ms <= end_ms)
+                    || self.books.replaced.range(since_last).next().is_some()
                     || self.scrapes_of(instance).any(|scrape| {
                         let between = last_ms - self.world.interval_ms..again_ms;
                         scrape.target.is_relabelled != is_relabelled
