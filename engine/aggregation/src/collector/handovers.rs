@@ -379,7 +379,7 @@ impl Collector {
     }
 
     /// Adds the state from a valid snapshot that arrived at `at_ms`, unless the snapshot is
-    /// outdated.
+    /// outdated or says less than this node knows.
     pub(crate) fn import(&mut self, mut snapshot: StateSnapshot, at_ms: i64) {
         let from_ms = snapshot.source.from_ms;
         let last_ms = snapshot.source.last_ms;
@@ -389,6 +389,9 @@ impl Collector {
         }
         if let Some(number) = self.sources.latest_of(snapshot.source.key) {
             let known = &self.sources[number];
+            if snapshot.source.has_no_state() && !known.has_no_state() {
+                return;
+            }
             if known.last_ms > last_ms {
                 return self.import_late(number, snapshot);
             }
@@ -482,10 +485,7 @@ impl Collector {
     fn import_late(&mut self, number: u32, snapshot: StateSnapshot) {
         let source = &mut self.sources[number];
         let is_next = |(first_ms, _): &mut (i64, _)| snapshot.source.last_ms < *first_ms;
-        if source.left_ms.is_some()
-            || snapshot.source.has_relative_ids
-            || snapshot.source.has_no_state()
-        {
+        if source.left_ms.is_some() || snapshot.source.has_relative_ids {
             return;
         }
         let opening = source.opening.take_if(is_next);
