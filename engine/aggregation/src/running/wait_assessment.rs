@@ -2,7 +2,8 @@
 //! target is new.
 //!
 //! If a target comes without a handover within 5 minutes of a crash, none of its series counts as
-//! new for 5 minutes. A target that was handed to a third node counts twice for 15 s.
+//! new for 5 minutes. A target that was handed to a third node, which has not discovered it, counts
+//! twice for 15 s.
 
 use crate::inquiry::TargetResponse;
 

@@ -9,57 +9,83 @@ use super::unclaimed::UnclaimedBatch;
 use crate::catalog::{LastScrapes, TargetCatalog};
 use crate::effects::{Effect, HandoverEvent};
 use ringscrape_aggregation::forwarded_handover;
-use ringscrape_cluster::fitness::unclaimed::Owner;
+use ringscrape_cluster::fitness::unclaimed::{ASK_INTERVAL_MS, Owner};
 use ringscrape_cluster::{Now, Timeline};
 use std::collections::VecDeque;
 
-/// How much later than a handover's sender this node may hear of a change of owners.
-const TIMELINE_LAG_MS_MAX: u64 = 1_000;
+/// The time between two reviews of a handover. Most news of a change of owners spreads within it.
+const REVIEW_INTERVAL_MS: u64 = 1_000;
 
-/// The handovers that seem misdirected, each with the time of its arrival.
+/// The targets of one handover that this node does not seem to get.
+#[derive(Debug)]
+struct Misdirected {
+    arrived: Now,
+    scrapes: LastScrapes,
+    /// Whether the shards have stopped counting them.
+    is_released: bool,
+}
+
+/// The handovers that seem misdirected.
 #[derive(Debug, Default)]
 pub(super) struct MisdirectedHandovers {
-    /// Oldest first.
-    waiting: VecDeque<(Now, LastScrapes)>,
+    /// Each with the monotonic time of its next review, earliest first.
+    waiting: VecDeque<(u64, Misdirected)>,
     /// Those that have waited long enough, until the jobs can be asked.
-    due: Vec<(Now, LastScrapes)>,
+    due: Vec<Misdirected>,
 }
 
 impl MisdirectedHandovers {
     pub(super) fn due_ms(&self) -> Option<u64> {
-        let (arrived, _) = self.waiting.front()?;
-        Some(arrived.monotonic_ms + TIMELINE_LAG_MS_MAX)
+        self.waiting.front().map(|(at_ms, _)| *at_ms)
+    }
+
+    /// Schedules a review, unless the move would have taken effect by now.
+    fn review_later(&mut self, handover: Misdirected, now: Now) {
+        let is_recent = now.monotonic_ms < handover.arrived.monotonic_ms + ASK_INTERVAL_MS;
+        if is_recent && !handover.scrapes.is_empty() {
+            let at_ms = now.monotonic_ms + REVIEW_INTERVAL_MS;
+            self.waiting.push_back((at_ms, handover));
+        }
     }
 }
 
-/// Whether this node owns each target in any view from `since_ms` on.
+/// Whether this node owns each target in any view from `since_ms` on. It is `None` if none of those
+/// views has a known owner for the target.
 fn are_owned_since(
     since_ms: i64,
     scrapes: &LastScrapes,
     jobs: &dyn TargetCatalog,
     timeline: &Timeline,
-) -> Vec<bool> {
-    let me = Owner::Node(timeline.me().to_string());
-    let mut are_owned = vec![false; scrapes.len()];
+) -> Vec<Option<bool>> {
+    let mut are_owned = vec![None; scrapes.len()];
     for at_ms in std::iter::successors(Some(since_ms), |at_ms| timeline.next_change_ms(*at_ms)) {
         let owners = jobs.owners(scrapes, timeline.view_at(at_ms));
         for (is_owned, owner) in are_owned.iter_mut().zip(owners) {
-            *is_owned |= owner == me;
+            if let Owner::Node(name) = owner {
+                *is_owned.get_or_insert(false) |= *name == **timeline.me();
+            }
         }
     }
     are_owned
 }
 
-/// The discovered targets that this node owns in no view from `since_ms` on.
-fn never_owned(
-    mut scrapes: LastScrapes,
-    since_ms: i64,
-    jobs: &dyn TargetCatalog,
-    timeline: &Timeline,
-) -> LastScrapes {
-    let mut are_owned = are_owned_since(since_ms, &scrapes, jobs, timeline).into_iter();
-    scrapes.retain(|last| are_owned.next() == Some(false) && jobs.has_target(last));
-    scrapes
+impl Misdirected {
+    /// Keeps the discovered targets that only other nodes own, from the handover's arrival on.
+    fn retain_foreign(&mut self, jobs: &dyn TargetCatalog, timeline: &Timeline) {
+        let are_owned = are_owned_since(self.arrived.unix_ms, &self.scrapes, jobs, timeline);
+        let mut are_owned = are_owned.into_iter();
+        self.scrapes
+            .retain(|last| are_owned.next() == Some(Some(false)) && jobs.has_target(last));
+    }
+
+    /// Removes and returns the targets that this node has turned out to scrape next.
+    fn take_own(&mut self, jobs: &dyn TargetCatalog, timeline: &Timeline) -> LastScrapes {
+        let are_owned = are_owned_since(self.arrived.unix_ms, &self.scrapes, jobs, timeline);
+        let next_owners = jobs.next_owners(&self.scrapes, timeline);
+        let mut ownership = are_owned.into_iter().zip(next_owners);
+        let own = Some((Some(true), Some(&**timeline.me())));
+        Vec::from_iter(self.scrapes.extract_if(.., |_| ownership.next() == own))
+    }
 }
 
 impl Custody {
@@ -70,28 +96,35 @@ impl Custody {
         jobs: &dyn TargetCatalog,
         timeline: &Timeline,
     ) {
-        let scrapes = never_owned(scrapes.clone(), self.now.unix_ms, jobs, timeline);
-        if !scrapes.is_empty() {
-            self.misdirected.waiting.push_back((self.now, scrapes));
-        }
+        let mut handover = Misdirected {
+            arrived: self.now,
+            scrapes: scrapes.clone(),
+            is_released: false,
+        };
+        handover.retain_foreign(jobs, timeline);
+        self.misdirected.review_later(handover, self.now);
     }
 
-    pub(super) fn review_misdirected_if_due(&mut self) {
-        let handovers = &mut self.misdirected;
-        while handovers
-            .due_ms()
-            .is_some_and(|at_ms| at_ms <= self.now.monotonic_ms)
-        {
-            handovers.due.extend(handovers.waiting.pop_front());
+    pub(super) fn ask_about_misdirected_if_due(&mut self) {
+        let is_due = |(at_ms, _): &mut (u64, _)| *at_ms <= self.now.monotonic_ms;
+        while let Some((_, handover)) = self.misdirected.waiting.pop_front_if(is_due) {
+            self.misdirected.due.push(handover);
             self.effects.push(Effect::ResolveUnclaimed);
         }
     }
 
-    /// Has the shards stop counting the targets that this node still does not get.
-    pub(super) fn release_misdirected(&mut self, jobs: &dyn TargetCatalog, timeline: &Timeline) {
-        for (arrived, scrapes) in std::mem::take(&mut self.misdirected.due) {
-            let scrapes = never_owned(scrapes, arrived.unix_ms, jobs, timeline);
-            self.notify_shards(HandoverEvent::PassedOn(self.now.unix_ms), scrapes);
+    /// Has the shards stop counting the targets that this node still does not get, and count them
+    /// again if the news of their move comes later still.
+    pub(super) fn review_misdirected(&mut self, jobs: &dyn TargetCatalog, timeline: &Timeline) {
+        for mut handover in std::mem::take(&mut self.misdirected.due) {
+            if std::mem::replace(&mut handover.is_released, true) {
+                self.notify_shards(HandoverEvent::TakenOver, handover.take_own(jobs, timeline));
+            } else {
+                handover.retain_foreign(jobs, timeline);
+                let released = HandoverEvent::PassedOn(self.now.unix_ms);
+                self.notify_shards(released, handover.scrapes.clone());
+            }
+            self.misdirected.review_later(handover, self.now);
         }
     }
 
@@ -110,7 +143,7 @@ impl Custody {
         let are_owned = are_owned_since(now_ms, &scrapes, jobs, timeline);
         let are_kept = are_owned_since(i64::MAX, &scrapes, jobs, timeline);
         let mut ownership = are_owned.into_iter().zip(are_kept);
-        scrapes.retain(|_| ownership.next() == Some((true, false)));
+        scrapes.retain(|_| matches!(ownership.next(), Some((Some(true), None | Some(false)))));
         let passed = scrapes.iter().map(|last| forwarded_handover(last, now_ms));
         self.hand_over(&batch.previous_owner, passed.collect(), self.now);
         self.notify_shards(HandoverEvent::PassedOn(now_ms), scrapes);
@@ -155,7 +188,7 @@ mod tests {
 
     /// Jobs that have found all targets.
     struct Jobs {
-        /// The owner of the next slot, and of all views but `own_view`.
+        /// The owner of the next slot, and of all views but `own_view`. Empty if it is unknown.
         owner: &'static str,
         /// A view in which node `me` owns the targets.
         own_view: Arc<View>,
@@ -182,7 +215,11 @@ mod tests {
         fn owners(&self, all: &[Arc<Scrape>], view: &View) -> Vec<Owner> {
             let is_own = std::ptr::eq(view, &*self.own_view);
             let owner = if is_own { "me" } else { self.owner };
-            vec![Owner::Node(owner.to_owned()); all.len()]
+            let owner = match owner {
+                "" => Owner::NotFound,
+                name => Owner::Node(name.to_owned()),
+            };
+            vec![owner; all.len()]
         }
 
         fn next_owners<'a>(&self, all: &[Arc<Scrape>], _: &'a Timeline) -> Vec<Option<&'a str>> {
@@ -225,59 +262,76 @@ mod tests {
         }
     }
 
-    /// What node `me` does within `ms` of a handover, if its timeline has the first of the `owners`
-    /// when that arrives, and then the second. Returns the nodes to which it passes the target on,
-    /// and whether its shards stop counting it.
-    fn outcome(kind: HandoverKind, owners: [&'static str; 2], ms: u64) -> (Vec<String>, bool) {
+    /// What node `me` does about a handover, if its timeline has the first of the `owners` when that
+    /// arrives, and the next one after each step. Returns the nodes to which it passes the target
+    /// on, and whether its shards count it in the end.
+    fn outcome(kind: HandoverKind, owners: &[&'static str], step_ms: u64) -> (Vec<String>, bool) {
         let timeline = Timeline::new("me".into(), vec![(i64::MIN, Arc::default())]);
-        let [mut first, mut second] = owners.map(owned_by);
         let mut custody = Custody::new("me", 1, PreviousRun::default(), at(0));
-        custody.take_over(handover(kind), &mut first, &timeline, at(0));
-
-        let now = at(ms);
-        custody.tick(now);
+        custody.take_over(handover(kind), &mut owned_by(owners[0]), &timeline, at(0));
         let mut receivers = Vec::new();
-        let mut is_released = false;
-        let mut effects = custody.take_effects();
-        while let Some(effect) = effects.pop() {
-            match effect {
-                Effect::ListMembers(ticket) | Effect::AskOwners(ticket, ..) => {
-                    custody.reply(ticket, Reply::Failed, now);
+        let mut is_counted = false;
+        for (step, owner) in (0..).zip(owners) {
+            let now = at(step * step_ms);
+            custody.tick(now);
+            let mut effects = VecDeque::from(custody.take_effects());
+            while let Some(effect) = effects.pop_front() {
+                match effect {
+                    Effect::ListMembers(ticket) | Effect::AskOwners(ticket, ..) => {
+                        custody.reply(ticket, Reply::Failed, now);
+                    }
+                    Effect::ResolveUnclaimed => {
+                        custody.resolve_unclaimed(&mut owned_by(owner), &timeline, now);
+                    }
+                    Effect::SendHandover(_, to, ..) => receivers.push(to),
+                    Effect::NotifyShards(news, _) => is_counted = news == HandoverEvent::TakenOver,
+                    _ => {}
                 }
-                Effect::ResolveUnclaimed => {
-                    custody.resolve_unclaimed(&mut second, &timeline, now);
-                }
-                Effect::SendHandover(_, to, ..) => receivers.push(to),
-                Effect::NotifyShards(HandoverEvent::PassedOn(_), _) => is_released = true,
-                _ => {}
+                effects.extend(custody.take_effects());
             }
-            effects.extend(custody.take_effects());
         }
-        (receivers, is_released)
+        (receivers, is_counted)
     }
 
     #[test]
     fn a_forwarded_handover_goes_on_to_the_owner_whichever_timeline_was_older() {
-        let outcome = |owners| {
+        let outcome = |owners: [_; 2]| {
             let kind = HandoverKind::Forward {
                 from: "previous".to_owned(),
                 id: 2,
                 has_same_keys: true,
             };
-            outcome(kind, owners, PROPAGATION_MS)
+            outcome(kind, &owners, PROPAGATION_MS)
         };
-        assert_eq!(outcome(["sender", "sender"]), (vec!["sender".into()], true));
-        assert_eq!(outcome(["third", "third"]), (vec!["third".into()], true));
-        assert_eq!(outcome(["sender", "me"]), (vec![], false));
-        assert_eq!(outcome(["me", "me"]), (vec![], false));
+        assert_eq!(
+            outcome(["sender", "sender"]),
+            (vec!["sender".into()], false)
+        );
+        assert_eq!(outcome(["third", "third"]), (vec!["third".into()], false));
+        assert_eq!(outcome(["sender", "me"]), (vec![], true));
+        assert_eq!(outcome(["me", "me"]), (vec![], true));
     }
 
     #[test]
-    fn a_move_that_was_called_off_is_released_once_the_news_would_have_come() {
-        let is_released = |owners, ms| outcome(HandoverKind::Direct, owners, ms).1;
-        assert!(is_released(["sender", "sender"], TIMELINE_LAG_MS_MAX));
-        assert!(!is_released(["sender", "sender"], TIMELINE_LAG_MS_MAX - 1));
-        assert!(!is_released(["sender", "me"], TIMELINE_LAG_MS_MAX));
+    fn a_move_that_was_called_off_stops_counting_unless_its_news_is_only_late() {
+        let is_counted = |owners: &[_], step_ms| outcome(HandoverKind::Direct, owners, step_ms).1;
+        assert!(is_counted(&["sender"; 2], REVIEW_INTERVAL_MS - 1));
+        assert!(!is_counted(&["sender"; 2], REVIEW_INTERVAL_MS));
+        assert!(!is_counted(&["sender"; 9], REVIEW_INTERVAL_MS));
+        assert!(is_counted(&["sender", "me"], REVIEW_INTERVAL_MS));
+        assert!(is_counted(
+            &["sender", "sender", "sender", "me"],
+            REVIEW_INTERVAL_MS
+        ));
+    }
+
+    #[test]
+    fn a_target_without_a_known_owner_goes_on_counting() {
+        let timeline = Timeline::new("me".into(), vec![(i64::MIN, Arc::default())]);
+        let mut custody = Custody::new("me", 1, PreviousRun::default(), at(0));
+        let scrapes = handover(HandoverKind::Direct).scrapes;
+        custody.note_misdirected(&scrapes, &owned_by(""), &timeline);
+        assert_eq!(custody.misdirected.due_ms(), None);
     }
 
     #[test]

@@ -578,7 +578,7 @@ impl Custody {
         self.confirm_handovers_if_due();
         self.announce_name_if_due();
         self.ask_owners_if_due();
-        self.review_misdirected_if_due();
+        self.ask_about_misdirected_if_due();
         self.hold_unannounced();
         self.review_bootstraps_if_due();
         self.watch_if_due();

@@ -178,7 +178,7 @@ impl Custody {
         now: Now,
     ) -> Vec<u64> {
         self.now = now;
-        self.release_misdirected(jobs, timeline);
+        self.review_misdirected(jobs, timeline);
         let mut keys_to_give_back = Vec::new();
         let mut newest_ms = BTreeMap::new();
         if self
