@@ -46,8 +46,8 @@ pub(super) enum Substitute {
     Probe(i64),
 }
 
-/// A run of blocked or refused attempts with one status, of a piece and the pieces that it was
-/// split from.
+/// A run of blocked or refused attempts with one status and verdict, of a piece and the pieces
+/// that it was split from.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct FailureStreak {
     pub(super) status: Option<u16>,
@@ -206,19 +206,19 @@ impl Piece {
     ) -> &mut FailureStreak {
         let history = &mut self.history;
         history.is_busy = false;
+        let verdict = Verdict::of(result);
         history
             .streak
-            .take_if(|streak| streak.status != result.status());
+            .take_if(|streak| streak.status != result.status() || streak.verdict != verdict);
         let streak = history.streak.get_or_insert(FailureStreak {
             status: result.status(),
-            verdict: Verdict::Blocked,
+            verdict,
             since_ms: now_ms,
             failures: 0,
             evidence_from: upcoming,
             has_evidence: false,
             search_since_ms: None,
         });
-        streak.verdict = Verdict::of(result);
         streak.failures = streak.failures.saturating_add(1);
         streak.has_evidence = self.last_attempt.accepted_before >= Some(streak.evidence_from);
         streak

@@ -248,3 +248,9 @@ fn the_invariants_hold_for_any_receiver() {
 fn a_413_to_the_other_form_leaves_the_first_refusal_standing() {
     World::new(193_741_734).run();
 }
+
+/// With this seed, a sample gets 500 during an outage, and then a 500 with "Permanent error".
+#[test]
+fn a_refusal_needs_its_own_evidence_after_an_outage_with_the_same_status() {
+    World::new(195_447_674).run();
+}
