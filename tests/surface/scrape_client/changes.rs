@@ -51,7 +51,9 @@ fn many_targets_that_restart_together_are_reached_again() {
     let servers = [format!("listen {tls} ssl backlog=1024;")];
     site.nginx(&servers);
     site.targets_per_job = 600;
-    site.job(tls, &[TLS, "scrape_interval: 2s, scrape_timeout: 2s"], UP);
+    // One server does all handshakes, at 2 ms each. If it falls behind by a timeout, every scrape
+    // needs another one, and it never catches up.
+    site.job(tls, &[TLS, "scrape_interval: 10s, scrape_timeout: 10s"], UP);
     let engine = site.engine("auto");
     engine.expect(&[UP]);
     site.servers.clear();
