@@ -262,9 +262,9 @@ mod tests {
         }
     }
 
-    /// What node `me` does about a handover, if its timeline has the first of the `owners` when that
-    /// arrives, and the next one after each step. Returns the nodes to which it passes the target
-    /// on, and whether its shards count it in the end.
+    /// What node `me` does about a handover, if its timeline has the first of the `owners` when
+    /// that arrives, and the next one after each step. Returns the nodes to which it passes the
+    /// target on, and whether its shards count it in the end.
     fn outcome(kind: HandoverKind, owners: &[&'static str], step_ms: u64) -> (Vec<String>, bool) {
         let timeline = Timeline::new("me".into(), vec![(i64::MIN, Arc::default())]);
         let mut custody = Custody::new("me", 1, PreviousRun::default(), at(0));
