@@ -178,6 +178,7 @@ const RARE_SHAPED: &[u64] = &[
     620003563, // A target that a node has kept over a restart of all is handed back to it.
     620006022, // Targets pass through a leaving node, and are back before their next slots.
     620011993, // A node that has kept a target without inputs gets a handover without state.
+    49402838, // A node gives out a mark, and is killed before its new segment reaches the disk.
 ];
 
 #[test]

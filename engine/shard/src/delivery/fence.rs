@@ -4,6 +4,7 @@
 //! from one shard count to the next. So the positions lie after all records of earlier shard
 //! counts, and before all records of later ones, and can be applied to any WAL.
 
+use ringscrape_remote_write::internal::EVERY_TARGET;
 use ringscrape_wal::scrape::Position;
 use ringscrape_wal::segments::EarlierRewrites;
 use std::collections::BTreeSet;
@@ -32,6 +33,10 @@ pub(super) struct Fence {
 }
 
 impl Fence {
+    pub(super) fn holds_all(&self) -> bool {
+        *self.live_targets == [EVERY_TARGET]
+    }
+
     pub(super) fn all_targets(&self) -> Vec<u64> {
         distinct_keys(&self.targets).collect()
     }

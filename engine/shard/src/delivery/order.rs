@@ -47,8 +47,7 @@ impl Delivery {
             unacknowledged: None,
             is_applied: false,
         };
-        let holds_all_targets =
-            |fence: &Fence| *fence.live_targets == [EVERY_TARGET] && fence.live_from <= live_from;
+        let holds_all_targets = |fence: &Fence| fence.holds_all() && fence.live_from <= live_from;
         let mut earlier = self.context.fences.iter();
         let earlier_full_fence =
             earlier.find(|(_, fence)| holds_all_targets(fence) && fence.unacknowledged.is_none());
@@ -171,15 +170,22 @@ impl Delivery {
             };
             let later_fences = self.context.fences.range(awaited.fences_below..);
             let later_fences = later_fences.map(|(_, fence)| fence);
+            // A run that ended before its last segment reached the disk leaves that segment's
+            // number to the next run, so its marks may lie behind the fences of a later start. No
+            // record behind those is read, and they may be waiting for the node that asks.
+            let full_fences = later_fences.clone().filter(|fence| fence.holds_all());
+            let live_starts = full_fences.clone().map(|fence| fence.live_from);
             let live_end = mark_after_rewrites(
-                wal.place_of(self.own_position(mark)),
+                wal.place_of(live_starts.fold(self.own_position(mark), Position::min)),
                 wal.segments().earlier_rewrites(),
                 later_fences.clone().map(|fence| fence.live_from),
             );
             let sealed_end = |sealed: &SealedFeeder| {
                 let shard = sealed.writer_shard;
                 let later_fences = later_fences.clone().map(|fence| fence.position_in(shard));
-                mark_after_rewrites(position_in(shard, mark), &sealed.rewrites, later_fences)
+                let starts = full_fences.clone().map(|fence| fence.position_in(shard));
+                let end = starts.fold(position_in(shard, mark), Position::min);
+                mark_after_rewrites(end, &sealed.rewrites, later_fences)
             };
             let entries = |outlet: &EndpointSender| {
                 let tenants =

@@ -9,7 +9,7 @@ use crate::log::SyncPolicy;
 use crate::{OldShardLog, ShardOptions};
 use ringscrape_assignment::shard_of;
 use ringscrape_config::Config;
-use ringscrape_remote_write::internal::FenceWait;
+use ringscrape_remote_write::internal::{EVERY_TARGET, FenceWait};
 use ringscrape_remote_write::internal::{OutgoingRequest, Written};
 use ringscrape_remote_write::post::PosterReply;
 use ringscrape_remote_write::{DropCause, Message, Now, SendResult};
@@ -321,6 +321,27 @@ fn a_mark_among_records_that_were_only_in_memory_waits_for_their_copies() {
     node.failing = None;
     assert_eq!(node.run(60_000), [1]);
     assert!(!node.lacks(&mark));
+}
+
+#[test]
+fn a_mark_in_a_lost_segment_does_not_wait_behind_the_fence_of_a_later_start() {
+    for keys in ["", TENANTS] {
+        let mut node = Node::new();
+        node.start(1, keys);
+        let start = Position::new(LIVE_SEGMENT, 0);
+        node.hold_back(&[[EVERY_TARGET].into()], &[start]);
+        node.scrape(7, "a", 1);
+        assert_eq!(node.run(10_000), [0; 0]);
+        let now = node.now();
+        let Shard { delivery, wal, .. } = &mut node.shards[0];
+        let marks = [1, 2].map(|fences_below| FenceWait {
+            fences_below,
+            ..awaited(vec![wal.end()])
+        });
+        let unacknowledged = delivery.unacknowledged(&marks, wal, &|_| false, now);
+        let waits = Vec::from_iter(unacknowledged.unwrap().iter().map(|all| !all.is_empty()));
+        assert_eq!(waits, [false, true], "{keys}");
+    }
 }
 
 #[test]
