@@ -128,6 +128,12 @@ impl EarlierRewrites {
         self.ranges.push((replaced, segment));
     }
 
+    /// A position before which all copies lie.
+    pub fn end(&self) -> Position {
+        let last = self.ranges.last();
+        last.map_or_default(|(_, segment)| start_of(segment.saturating_add(1)))
+    }
+
     /// A position before which all records now lie that once lay before `position`.
     pub fn end_of_copies(&self, position: Position) -> Position {
         let mut end = position;

@@ -35,6 +35,8 @@ pub struct StartPositions {
     pub cursor: Position,
     /// Before this position, the rule's endpoints also get the records of other endpoints.
     pub backfill_until: Position,
+    /// Before this position, records may be copies that an earlier run wrote after a disk failure.
+    pub copies_until: Position,
 }
 
 /// Records of one shard's WAL.

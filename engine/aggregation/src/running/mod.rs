@@ -79,6 +79,8 @@ pub(crate) struct RunningRule {
     pub(crate) checkpoint_file: Option<u64>,
     /// The progress that was stored in the checkpoint, if the rule was restored from one.
     restored: Option<ReadProgress>,
+    /// The end of the last interval that was closed in that checkpoint.
+    restored_closed_ms: i64,
     /// The target and timestamp of each record of results that the replay has found in the WALs so
     /// far. It is set only during a replay, and only if the previous run may have stopped before
     /// appending all results of its checkpoint.
@@ -125,6 +127,7 @@ impl RunningRule {
             timeout_ms: DEFAULT_SCRAPE_TIMEOUT_MS,
             checkpoint_file: None,
             restored: None,
+            restored_closed_ms: i64::MIN,
             replayed_results: None,
             saved_ms: 0,
             may_seem_dead: process.takeovers.is_some(),
@@ -141,6 +144,7 @@ impl RunningRule {
         if let Some((file, progress, results, collector)) = loaded {
             this.checkpoint_file = Some(file);
             this.results = results;
+            this.restored_closed_ms = collector.closed_ms();
             this.collector = collector;
             this.collector.process.previous_run_ms = progress.saved_ms;
             this.collector.process.had_other_jobs =
@@ -304,7 +308,11 @@ impl RunningRule {
         let at_ms = scrape.timestamp_ms;
         let beginning = reading.start_positions.unwrap_or_default();
         let is_before_rule = self.restored.is_none() && position < beginning.rule_added;
+        // A checkpoint may have the position of a record whose copy lies later. The source that
+        // would recognise the copy may be forgotten by now.
+        let is_counted = position < beginning.copies_until && at_ms <= self.restored_closed_ms;
         let is_replica = match item {
+            RecordKind::Scrape { .. } | RecordKind::Note(..) if is_counted => return,
             RecordKind::Scrape { is_replica } => *is_replica,
             RecordKind::Results => {
                 let is_of_rule =

@@ -101,6 +101,23 @@ fn a_kill_before_another_number_of_shards_changes_no_result() {
 }
 
 #[test]
+fn of_records_that_are_written_again_after_the_checkpoint_only_the_unread_ones_count() {
+    let mut process = Process::new("match: x, by: [job], outputs: [sum_samples]", 1, None);
+    process.scrape(1, 5, &[("x", 1.0)]);
+    process.scrape(1, 7, &[]);
+    process.run_until(10);
+    process.run_until(20);
+    for entry in process.shard(1).batch(Position::default()).records {
+        process.shard(1).wal.append(entry.scrape, ms(21));
+    }
+    process.scrape(2, 21, &[("x", 2.0)]);
+    process.shard(1).copies_until = process.shard(1).wal.end();
+    process.restart(22, 1);
+    process.run_until(30);
+    assert_eq!(process.series("samples job=j"), "10:1 20:end 30:2");
+}
+
+#[test]
 fn a_log_that_is_sent_gives_its_open_interval_once_and_its_totals_go_on() {
     let mut process = with_open_interval(RULE, None);
     catch_up(&mut process, 22, true);

@@ -171,6 +171,7 @@ struct Shard {
     intake: Intake,
     wal: ShardLog,
     read: Option<Read>,
+    copies_until: Position,
 }
 
 impl Shard {
@@ -181,6 +182,7 @@ impl Shard {
             intake: Intake::default(),
             wal,
             read: None,
+            copies_until: Position::default(),
         }
     }
 
@@ -297,6 +299,7 @@ impl Process {
                 run_start: end,
                 rule_added: end,
                 cursor: end,
+                copies_until: self.shards[shard].copies_until,
                 ..StartPositions::default()
             };
             self.tell(AggregatorMessage::RuleReady(shard, rule.serial, beginning));

@@ -267,6 +267,7 @@ fn beginning(
         rule_added: added,
         cursor: added,
         backfill_until: Position::default(),
+        copies_until: wal.segments().earlier_rewrites().end(),
     };
     for identity in rule.endpoints.iter().map(|endpoint| &endpoint.identity) {
         delivery
