@@ -180,6 +180,7 @@ const RARE_SHAPED: &[u64] = &[
     620011993, // A node that has kept a target without inputs gets a handover without state.
     49402838, // A node gives out a mark, and is killed before its new segment reaches the disk.
     49402606, // A checkpoint has positions in memory, whose records are then written to disk.
+    620018864, // A node resumes from a pause and stops, before it hears of a peer's return.
 ];
 
 #[test]

@@ -355,7 +355,7 @@ impl Drill {
         let aggregation = self.nodes[id].own_wal().aggregation.as_ref();
         let kept = aggregation.map_or_else(Vec::new, |aggregation| aggregation.rules.keys().0);
         self.close_wal(id, &None);
-        self.nodes[id].adopters = self.adopters();
+        self.nodes[id].adopters = self.adopters(id);
         let node = &mut self.nodes[id];
         let folder = &node.volume.folders[&None];
         let lacks = |name: &str| {

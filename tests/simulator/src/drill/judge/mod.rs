@@ -44,7 +44,7 @@ const MISCOUNTED_SLOTS_MAX: usize = 5;
 enum Rule {
     /// A record is neither at the receiver, nor refused, nor on a lost disk.
     Unsent,
-    /// A WAL stays behind, although a peer could have taken it.
+    /// A WAL stays behind, although a peer that its node knows of could have taken it.
     NotAdopted,
     /// A record ended with its process, and is older than the moment before a kill.
     Unwritten,
@@ -166,11 +166,14 @@ impl Drill {
         self.check_requests();
     }
 
-    /// The processes that could adopt a WAL now.
-    pub(super) fn adopters(&self) -> Vec<Process> {
+    /// The processes that could adopt a WAL of node `from` now. That node cannot ask one of whose
+    /// return it has not heard yet.
+    pub(super) fn adopters(&self, from: usize) -> Vec<Process> {
+        let known = self.running_in_order(from);
         let is_able = |(id, node): &(usize, &Node)| {
             let is_staying = node.proposed.as_ref().is_some_and(|state| state.is_active);
             is_staying
+                && known.contains(&(node.name.clone(), true))
                 && node.is_serving()
                 && node.is_ready(self.now_ms)
                 && self.can_store(*id)
@@ -183,7 +186,7 @@ impl Drill {
     /// Checks a node's word that no peer has taken a WAL.
     pub(super) fn check_not_adopted(&mut self, id: usize) {
         if self
-            .adopters()
+            .adopters(id)
             .iter()
             .any(|adopter| self.nodes[id].adopters.contains(adopter))
         {

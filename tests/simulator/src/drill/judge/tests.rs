@@ -198,7 +198,7 @@ fn samples_for_another_tenant_or_url_are_noticed() {
 #[test]
 fn a_log_that_stays_beside_an_able_peer_is_noticed() {
     let broken = broken_by(|drill, _| {
-        drill.nodes[0].adopters = drill.adopters();
+        drill.nodes[0].adopters = drill.adopters(0);
         drill.check_not_adopted(0);
     });
     assert_eq!(broken, [Rule::NotAdopted]);
