@@ -23,9 +23,9 @@ fn earlier_releases_upgrade_with_their_values_and_a_subchart_runs_in_its_zone() 
         node::start();
         write_file("values.json", values().to_string());
         for commit in RELEASES {
-            check_upgrade(commit, "replicas=1");
+            check_upgrade(commit, "from", "replicas=1");
             // Without the operator's definitions, a pod would wait for its monitors.
-            check_upgrade(commit, "replicas=0,jobs.monitors=true");
+            check_upgrade(commit, "monitors", "replicas=0,jobs.monitors=true");
         }
         check_subcharts();
     });
@@ -41,8 +41,9 @@ fn values() -> Value {
     })
 }
 
-fn check_upgrade(commit: &str, settings: &str) {
-    let name = format!("from-{commit}");
+/// Each release needs a name of its own, because objects may outlast `helm uninstall --wait`.
+fn check_upgrade(commit: &str, prefix: &str, settings: &str) {
+    let name = format!("{prefix}-{commit}");
     administer(&format!(
         "mkdir -p {commit}
          git -C {CHART}/.. archive {commit} helm monitoring | tar -xC {commit}
