@@ -277,7 +277,7 @@ fn no_chain_is_accepted_that_prometheus_refuses() {
     let server = Server::start();
     // Prometheus lists no target for a job whose file has no usable certificate.
     let unrelated = Draft::authority("unrelated").self_signed();
-    let mut config = "global: {scrape_interval: 3s}\nscrape_configs:\n".to_owned();
+    let mut config = "global: {scrape_interval: 10s}\nscrape_configs:\n".to_owned();
     for (number, case) in cases.iter().enumerate() {
         let name = format!("c{number:04}.a.test");
         let file = dir.path().join(&name);
