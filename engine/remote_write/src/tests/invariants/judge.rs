@@ -200,7 +200,8 @@ impl<'a> Judge<'a> {
         } else if settled > 0 {
             // If a request also fails in the other form, its first refusal counts.
             let first = refusal.as_ref().filter(|(form, _)| *form != sent.form);
-            let may_be_about_zstd = status == 413 && sent.form.compression == Compression::Zstd;
+            let is_zstd = sent.form.compression == Compression::Zstd;
+            let may_be_about_zstd = is_zstd && matches!(status, 403 | 405 | 406 | 413);
             let first = first
                 .map(|(_, first)| first)
                 .filter(|_| !may_refuse(result) || may_be_about_zstd);

@@ -243,10 +243,12 @@ fn the_invariants_hold_for_any_receiver() {
     assert!(count == 0, "{count} failed:\n{}", complaints.join("\n"));
 }
 
-/// With this seed, samples are refused for their age, and then get a 413 for being tried in zstd.
+/// With these seeds, samples are refused for their age, and then get a 413 or a 403 for being tried
+/// in zstd.
 #[test]
-fn a_413_to_the_other_form_leaves_the_first_refusal_standing() {
+fn a_refusal_of_the_other_form_leaves_the_first_refusal_standing() {
     World::new(193_741_734).run();
+    World::new(90_837_182).run();
 }
 
 /// With this seed, a sample gets 500 during an outage, and then a 500 with "Permanent error".
