@@ -320,6 +320,12 @@ impl Drill {
                 {
                     Limit::RemovedTargetRevived
                 } else {
+                    // The previous owner may close this scrape's interval before it is asked.
+                    let scrape = scrapes[index];
+                    let times = scrape.timestamp_ms..=scrape.timestamp_ms;
+                    let instance = Some(scrape.target.instance);
+                    let window = (times, instance, Limit::RemovedTargetRevived);
+                    windows.extend(self.is_revived(scrape).then_some(window));
                     continue;
                 };
                 // Each series has to be scraped again, and once more with a timestamp of its own.
@@ -336,6 +342,8 @@ impl Drill {
                 windows.push((times, Some(instance), limit));
             }
         }
+        // The first window that applies counts, and these excuse the least.
+        windows.sort_by_key(|(.., limit)| *limit == Limit::RemovedTargetRevived);
         windows
     }
 
