@@ -206,6 +206,7 @@ fn first_slot_owner<'a>(
         let owners = jobs.owners(&successor, timeline.view_at(*at_ms));
         matches!(owners[..], [Owner::Node(_)])
     })?;
-    Arc::make_mut(&mut successor[0]).timestamp_ms = from_ms;
+    // A slot at `from_ms` itself is the first.
+    Arc::make_mut(&mut successor[0]).timestamp_ms = from_ms - 1;
     jobs.next_owners(&successor, timeline)[0]
 }

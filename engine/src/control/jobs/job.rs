@@ -833,6 +833,34 @@ impl Job {
         slots
     }
 
+    /// The time whose owner makes a target's first scrape after `last_ms`. That is the time of its
+    /// slot, except around a change of the kind of target key, which shifts as in `shifted_slots`.
+    pub(super) fn next_slot_ms(
+        &self,
+        target: &CompactTarget,
+        last_ms: i64,
+        timeline: Option<&Timeline>,
+    ) -> i64 {
+        let has_other_keys = |at_ms| {
+            let ring = timeline.and_then(|timeline| timeline.view_at(at_ms).job(self.id));
+            ring.zip(self.versions.last())
+                .is_some_and(|(ring, newest)| ring.config_hash == newest.hash_with_other_keys())
+        };
+        let slots = target.slots();
+        let lead_ms = match has_other_keys(last_ms) {
+            true => target.lead_ms(),
+            false => 0,
+        };
+        let slot_ms = slots.next_ms(last_ms.saturating_add(1 - lead_ms));
+        let is_near = slot_ms.abs_diff(last_ms) <= slots.interval_ms() / 2;
+        match has_other_keys(slot_ms) {
+            // The last scrape was this one, made early under a key without the URL.
+            true if is_near && lead_ms == 0 => slots.next_ms(slot_ms.saturating_add(1)),
+            true => slot_ms.saturating_add(lead_ms),
+            false => slot_ms,
+        }
+    }
+
     /// Whether `shifted_slots` may give a different result under the new timeline even for an
     /// unchanged period. That can happen while either timeline has a view with URL-based target
     /// keys.

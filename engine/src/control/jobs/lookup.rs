@@ -206,13 +206,15 @@ impl Jobs {
         last_ms: impl Iterator<Item = i64>,
     ) -> u64 {
         let count = |((job, (key, _)), last_ms): ((Option<&Job>, &(u64, String)), i64)| {
-            let slots = job?.versions.last()?.get(*key)?.slots();
+            let target = job?.versions.last()?.get(*key)?;
+            let slots = target.slots();
             let from_ms = job?
                 .assignments
                 .get(*key)
                 .map_or_else(clock::now_ms, |sent| sent.from_ms);
-            let last = slots.number_at(last_ms);
-            u64::try_from(slots.number_from(from_ms).saturating_sub(last + 1)).ok()
+            let next_ms = job?.next_slot_ms(target, last_ms, self.timeline.as_deref());
+            let next = slots.number_at(next_ms);
+            u64::try_from(slots.number_from(from_ms).saturating_sub(next)).ok()
         };
         let all = self.jobs_of(targets).into_iter().zip(targets).zip(last_ms);
         all.filter_map(count).sum()
@@ -228,10 +230,8 @@ impl Jobs {
     ) -> Vec<Option<&'a str>> {
         let owner = |((job, (key, _)), last_ms): ((Option<&Job>, &(u64, String)), i64)| {
             let target = job?.versions.last()?.get(*key)?;
-            let slots = target.slots();
-            let next_ms = slots.time_ms(slots.number_at(last_ms).saturating_add(1));
             timeline
-                .view_at(next_ms)
+                .view_at(job?.next_slot_ms(target, last_ms, Some(timeline)))
                 .owner_of(job?.id, &target.placement_key)
         };
         let all = self.jobs_of(targets).into_iter().zip(targets).zip(last_ms);

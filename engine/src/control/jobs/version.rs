@@ -160,7 +160,12 @@ impl JobSettingsVersion {
     /// The hash that these settings would have with URL-based target keys; `None` if they already
     /// use such keys.
     pub(super) fn hash_with_url_keys(&self) -> Option<u64> {
-        (self.key_kind != Identity::UrlAndLabels).then_some(!self.hash)
+        (self.key_kind != Identity::UrlAndLabels).then_some(self.hash_with_other_keys())
+    }
+
+    /// The hash that these settings would have with the other kind of target key.
+    pub(super) fn hash_with_other_keys(&self) -> u64 {
+        !self.hash
     }
 
     pub(super) fn replace_targets(&mut self, found: TargetSet) {

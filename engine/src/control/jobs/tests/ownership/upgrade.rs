@@ -3,6 +3,7 @@
 use super::*;
 use ringscrape_cluster::slot::GRID_MS_MAX;
 use ringscrape_cluster::{Slots, TargetKey};
+use ringscrape_target::CompactTarget;
 
 /// The argument of `config` with which a target's key depends on the kind of key.
 const OTHER_PATH: usize = 5;
@@ -77,6 +78,42 @@ fn a_boundary_is_not_shifted_once_another_node_changes_the_kind_before_it() {
     let views = vec![(0, old), (at_ms - 500, of_peer), (at_ms, own)];
     node.timeline(views, at_ms - LEAD_MS);
     assert_eq!(starts(&node), [at_ms].into());
+}
+
+/// Node `a` owns the targets from the change on, until `b` gets them half an interval later.
+#[test]
+fn the_next_owner_is_the_one_that_scrapes_first_after_the_change() {
+    let kinds = [Identity::UrlAndLabels, Identity::Labels];
+    for [before, after] in [kinds, [kinds[1], kinds[0]]] {
+        let mut node = Node::new("c", OTHER_PATH, 1_000);
+        let old = view(&[("c", &set_identity(&mut node, before, 1_000))]);
+        node.timeline(vec![(0, old.clone())], 2_000);
+        let old_slots = |target: &Arc<CompactTarget>| (target.common_key.0, target.slots());
+        let old_slots = BTreeMap::from_iter(node.jobs.targets().iter().map(old_slots));
+        let jobs = set_identity(&mut node, after, 3_000);
+        for target in node.jobs.targets().iter() {
+            let next_owner = |last_ms, change_ms| {
+                let views = vec![
+                    (0, old.clone()),
+                    (change_ms, view(&[("a", &jobs)])),
+                    (change_ms + INTERVAL_MS / 2, view(&[("b", &jobs)])),
+                ];
+                let timeline = Timeline::new("c".into(), views);
+                let key = [(target.key.0, "j".to_owned())];
+                let owners = node
+                    .jobs
+                    .next_owners(&key, [last_ms].into_iter(), &timeline);
+                owners[0].unwrap().to_owned()
+            };
+            let old_ms = old_slots[&target.common_key.0].next_ms(10 * INTERVAL_MS);
+            let by_url = Slots::new(target.common_key, INTERVAL_MS as u64).next_ms(old_ms);
+            // A change at that time gives the slot to `a`, and a later one leaves it to `c`.
+            assert_eq!(next_owner(old_ms - INTERVAL_MS, by_url), "a");
+            assert_eq!(next_owner(by_url - 1, by_url), "a");
+            assert_eq!(next_owner(old_ms, by_url + 1), "b");
+            assert_eq!(next_owner(by_url, by_url + 1), "b");
+        }
+    }
 }
 
 #[test]
