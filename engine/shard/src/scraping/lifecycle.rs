@@ -32,13 +32,16 @@ impl Scrapes {
     }
 
     /// Adds a target, or gives it a new assignment.
-    pub(super) fn assign(&mut self, assignment: CompactAssignment, now_ms: i64) {
+    pub(super) fn assign(&mut self, mut assignment: CompactAssignment, now_ms: i64) {
         let key = assignment.target.key.0;
         self.handovers.awaiting_markers.remove(&key);
         if let Some((scrape, next_ms)) = self.handovers.sent.remove(&key)
             && assignment.slots.from_ms.max(now_ms) <= next_ms
             && self.targets.find(key).is_none()
         {
+            // An assignment that is sent again may arrive after its end, with its original start.
+            let scraped_ms = scrape.timestamp_ms.saturating_add(1).min(now_ms);
+            assignment.slots.from_ms = assignment.slots.from_ms.max(scraped_ms);
             let received = self.handovers.received.entry(key);
             received.or_insert((scrape, self.now.monotonic_ns / 1_000_000));
         }

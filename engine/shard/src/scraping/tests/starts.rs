@@ -89,6 +89,23 @@ fn a_last_slot_is_given_up_when_the_next_owners_first_is_nearer() {
 }
 
 #[test]
+fn an_assignment_that_arrives_again_after_its_end_repeats_no_slot() {
+    let mut shard = Shard::new(0);
+    let now_ms = shard.now_ms();
+    let own = slots(current_ms(&shard), Some((now_ms + 100, move_to("b"))));
+    shard.assign("1h", own.clone());
+    shard.at_once();
+    shard.at(now_ms + 101);
+    assert_eq!((shard.scraped(), shard.scrapes.targets.len()), (1, 0));
+    shard.start.unix_ns += 102_000_000;
+    shard.start.monotonic_ns += 102_000_000;
+    shard.assign("1h", own);
+    shard.at(now_ms + 200);
+    assert_eq!(shard.scraped(), 1);
+    assert_eq!(shard.scrapes.stats.slots_missed_late, 0);
+}
+
+#[test]
 fn a_planned_return_does_not_cancel_a_late_last_slot() {
     let (mut shard, last_ms) = late_shard();
     shard.assign("1h", slots(last_ms + 2 * HOUR_MS, None));
