@@ -13,6 +13,8 @@
 //! 6. Once the receiver takes everything, the queue drains and no target stays held. `World::run`
 //!    waits for that.
 
+mod tests;
+
 use super::receiver::{CANARY, Network};
 use super::{Sample, World};
 use crate::internal::{Form, OutgoingRequest, SampleAccounts};

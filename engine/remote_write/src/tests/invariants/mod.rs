@@ -20,6 +20,7 @@ use refusal::{Content, Refusal};
 use ringscrape_wal::scrape::Scrape;
 use shards::Shards;
 use std::ops::Range;
+use std::panic::UnwindSafe;
 
 const STEP_MS: u64 = 10;
 /// Once the receiver takes everything, the queues get this long to drain.
@@ -225,13 +226,19 @@ fn seeds() -> Range<u64> {
     }
 }
 
+/// The message with which `run` panics, if it does.
+fn complaint_of(run: impl FnOnce() + UnwindSafe) -> Option<String> {
+    let panic = std::panic::catch_unwind(run).err()?;
+    let text = panic.downcast_ref::<String>().map(String::as_str);
+    let text = text.or(panic.downcast_ref().copied()).unwrap_or_default();
+    Some(text.to_owned())
+}
+
 #[test]
 fn the_invariants_hold_for_any_receiver() {
     let complaint = |seed| {
         let world = World::new(seed);
-        let panic = std::panic::catch_unwind(|| world.run()).err()?;
-        let text = panic.downcast_ref::<String>().map(String::as_str);
-        let text = text.or(panic.downcast_ref().copied()).unwrap_or_default();
+        let text = complaint_of(|| world.run())?;
         Some(format!("seed {seed}: {text}: {world:?}"))
     };
     let half = |skip| Vec::from_iter(seeds().skip(skip).step_by(2).filter_map(complaint));
