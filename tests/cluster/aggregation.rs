@@ -263,7 +263,9 @@ fn targets_move_to_and_from_a_node_of_0b7c0af() {
     // Rebalancing may be moving a target just now, whose handover counts at its first scrape.
     let counts = || {
         let handovers = |result| nodes[1].metric("ringscrape_handover_targets_total", &[result]);
-        let kept = handovers("result=\"used\"") - handovers("result=\"sent\"");
+        // On a busy machine, a handover may take longer than the scrape interval of a second.
+        let came = handovers("result=\"used\"") + handovers("result=\"late\"");
+        let kept = came - handovers("result=\"sent\"");
         (kept, nodes[1].targets() as f64)
     };
     let state = || format!("{:?}", counts());
