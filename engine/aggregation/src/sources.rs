@@ -153,6 +153,10 @@ impl Sources {
             .chain(all().filter(is_latest))
     }
 
+    pub(crate) fn iter_mut(&mut self) -> impl Iterator<Item = &mut Source> {
+        self.list.iter_mut().map(|(_, source)| source)
+    }
+
     pub(crate) fn retain(&mut self, mut keeps: impl FnMut(u32, &mut Source) -> bool) {
         self.list
             .retain(|number, source| keeps(number as u32, source));

@@ -182,6 +182,7 @@ const RARE_SHAPED: &[u64] = &[
     49402606, // A checkpoint has positions in memory, whose records are then written to disk.
     620018864, // A node resumes from a pause and stops, before it hears of a peer's return.
     78205300, // Late discovery brings a removed target back 30 ms before an interval ends.
+    240128823, // A node is killed, and stops with all others before it has targets again.
 ];
 
 #[test]

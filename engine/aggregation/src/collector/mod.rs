@@ -484,6 +484,23 @@ impl Collector {
         }
     }
 
+    /// At a planned stop, gives up the targets that a crash has left and this run has not scraped.
+    /// The next run will not know of that crash, and would continue from their outdated values.
+    pub(crate) fn give_up_targets_of_crashed_run(&mut self) {
+        let takeovers = self.process.takeovers.as_deref();
+        let Some(takeovers) = takeovers.filter(|known| known.has_crashed && known.had_peers) else {
+            return;
+        };
+        for source in self.sources.iter_mut() {
+            if !source.is_of_this_run && !source.is_local && source.left_ms.is_none() {
+                let dropped_ms = *source
+                    .dropped_ms
+                    .get_or_insert(self.process.previous_run_ms);
+                source.left_ms = Some(dropped_ms + takeovers.takeover_delay_ms);
+            }
+        }
+    }
+
     /// How long an input counts after its last sample, unless it gets a staleness marker.
     #[inline]
     fn staleness_ms(&self, source: &Source) -> i64 {

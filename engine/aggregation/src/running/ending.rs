@@ -150,6 +150,9 @@ impl RunningRule {
                 records.extend(self.close_early(now_ms + LOOKBACK_MS));
             }
         }
+        if self.is_replayed() {
+            self.collector.give_up_targets_of_crashed_run();
+        }
         self.save(false, jobs_hash, checkpoints);
         if self.checkpoint_file.is_none() && self.results.stopped_ms > now_ms {
             // Without a checkpoint, the next run would not know of the `sum` results that are still
