@@ -15,8 +15,9 @@ const SIZE: Size = Size {
     series: 10,
     interval_s: 10,
 };
-/// The default failure detection time, plus a margin for a busy test machine.
-const DETECTION_MS: f64 = 3_000.0;
+/// The longest takeover that the nodes allow for with the default detection time of 2 s. A busy
+/// machine needs that margin, and the cluster crate tests the exact time on a simulated clock.
+const TAKEOVER_MS_MAX: f64 = 5_000.0;
 
 #[test]
 fn a_killed_node_is_taken_over_within_the_detection_time() {
@@ -66,7 +67,7 @@ fn a_killed_node_is_taken_over_within_the_detection_time() {
     );
     print_spread("of these, after it was due", &mut overdue_ms);
     let worst = overdue_ms.last().copied().unwrap_or_default();
-    assert!(worst <= DETECTION_MS, "a target waited {worst:.0} ms");
+    assert!(worst <= TAKEOVER_MS_MAX, "a target waited {worst:.0} ms");
 
     let seen = testbed.fleet.report();
     eprintln!(
