@@ -183,6 +183,7 @@ const RARE_SHAPED: &[u64] = &[
     620018864, // A node resumes from a pause and stops, before it hears of a peer's return.
     78205300, // Late discovery brings a removed target back 30 ms before an interval ends.
     240128823, // A node is killed, and stops with all others before it has targets again.
+    258860086, // A node stops, and its next run is killed after it has only skipped intervals.
 ];
 
 #[test]

@@ -433,7 +433,8 @@ impl RunningRule {
         }
         let has_closed = self.collector.closed_ms() != closed_ms;
         if has_closed || now_ms.abs_diff(self.saved_ms) >= SAVE_INTERVAL_MS as u64 {
-            self.save(has_closed, jobs_hash, checkpoints);
+            // Intervals that were only skipped have no results for the next run to look for.
+            self.save(!records.is_empty(), jobs_hash, checkpoints);
             self.publish_stats(&records);
         }
         records
