@@ -40,6 +40,15 @@ pub trait TargetCatalog {
         &self,
         scrapes: &[Arc<Scrape>],
         timeline: &'a Timeline,
+    ) -> Vec<Option<&'a str>> {
+        self.next_owners_after(i64::MIN, scrapes, timeline)
+    }
+    /// Like `next_owners`, for the next slot that is also after `after_ms`.
+    fn next_owners_after<'a>(
+        &self,
+        after_ms: i64,
+        scrapes: &[Arc<Scrape>],
+        timeline: &'a Timeline,
     ) -> Vec<Option<&'a str>>;
     /// The state of each target's loan, or `None` if the target is not borrowed.
     fn loans(&self, scrapes: &[Arc<Scrape>]) -> Vec<Option<BorrowState>>;

@@ -184,6 +184,7 @@ const RARE_SHAPED: &[u64] = &[
     78205300, // Late discovery brings a removed target back 30 ms before an interval ends.
     240128823, // A node is killed, and stops with all others before it has targets again.
     258860086, // A node stops, and its next run is killed after it has only skipped intervals.
+    258860335, // A node misses a slot in its restart, and hands the target over at once.
 ];
 
 #[test]

@@ -137,9 +137,15 @@ impl Custody {
         timeline: &Timeline,
     ) {
         let now_ms = self.now.unix_ms;
-        let mut owners = jobs.next_owners(&batch.scrapes, timeline).into_iter();
         let mut scrapes = batch.scrapes.clone();
-        scrapes.retain(|_| owners.next() == Some(Some(&batch.previous_owner)));
+        // The slot after a last scrape may be one that the previous owner has missed before the
+        // move, as in a restart. So the next slot from now on must be its own too.
+        for after_ms in [i64::MIN, now_ms - 1] {
+            let mut owners = jobs
+                .next_owners_after(after_ms, &scrapes, timeline)
+                .into_iter();
+            scrapes.retain(|_| owners.next() == Some(Some(&batch.previous_owner)));
+        }
         let are_owned = are_owned_since(now_ms, &scrapes, jobs, timeline);
         let are_kept = are_owned_since(i64::MAX, &scrapes, jobs, timeline);
         let mut ownership = are_owned.into_iter().zip(are_kept);
@@ -222,7 +228,12 @@ mod tests {
             vec![owner; all.len()]
         }
 
-        fn next_owners<'a>(&self, all: &[Arc<Scrape>], _: &'a Timeline) -> Vec<Option<&'a str>> {
+        fn next_owners_after<'a>(
+            &self,
+            _: i64,
+            all: &[Arc<Scrape>],
+            _: &'a Timeline,
+        ) -> Vec<Option<&'a str>> {
             vec![Some(self.owner); all.len()]
         }
 

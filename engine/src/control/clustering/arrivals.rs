@@ -63,9 +63,14 @@ impl TargetCatalog for TargetLookup<'_> {
         self.0.owners(&keys_and_jobs(scrapes), view)
     }
 
-    fn next_owners<'a>(&self, scrapes: &[Arc<Scrape>], of: &'a Timeline) -> Vec<Option<&'a str>> {
-        self.0
-            .next_owners(&keys_and_jobs(scrapes), times_ms(scrapes), of)
+    fn next_owners_after<'a>(
+        &self,
+        after_ms: i64,
+        scrapes: &[Arc<Scrape>],
+        of: &'a Timeline,
+    ) -> Vec<Option<&'a str>> {
+        let times_ms = times_ms(scrapes).map(|at_ms| at_ms.max(after_ms));
+        self.0.next_owners(&keys_and_jobs(scrapes), times_ms, of)
     }
 
     fn loans(&self, scrapes: &[Arc<Scrape>]) -> Vec<Option<BorrowState>> {

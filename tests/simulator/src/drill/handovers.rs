@@ -63,11 +63,17 @@ impl TargetCatalog for Lookup<'_> {
         self.each(scrapes, |_, last| owner_in(view, self.jobs, &last.target))
     }
 
-    fn next_owners<'a>(&self, scrapes: &[Arc<Scrape>], of: &'a Timeline) -> Vec<Option<&'a str>> {
+    fn next_owners_after<'a>(
+        &self,
+        after_ms: i64,
+        scrapes: &[Arc<Scrape>],
+        of: &'a Timeline,
+    ) -> Vec<Option<&'a str>> {
         self.each(scrapes, |job, last| {
             let target = last.target;
             let slots = last.target.slots();
-            let view = of.view_at(slots.time_ms(slots.number_at(last.timestamp_ms) + 1));
+            let number = slots.number_at(last.timestamp_ms.max(after_ms)) + 1;
+            let view = of.view_at(slots.time_ms(number));
             let owner = view.owner_of(job_id(target.job()), &target.placement());
             owner.filter(|_| job.version.knows(target.key))
         })
