@@ -185,6 +185,7 @@ const RARE_SHAPED: &[u64] = &[
     240128823, // A node is killed, and stops with all others before it has targets again.
     258860086, // A node stops, and its next run is killed after it has only skipped intervals.
     258860335, // A node misses a slot in its restart, and hands the target over at once.
+    258862746, // A node leaves for good as all stop, and the last member has no jobs.
 ];
 
 #[test]

@@ -193,10 +193,13 @@ impl ResultTracker {
                 && !self.owners.contains(name)
         });
         for (at, (from_ms, view)) in views.iter().enumerate().skip(begun) {
-            // If no owners remain, the leave does not count as planned, because there is nobody to
-            // hand over to.
-            let is_gone =
-                |name: &String| view.index_of(name).is_none() && !view.members().is_empty();
+            // If no node with jobs remains, the leave does not count as planned, because there is
+            // nobody to hand over to.
+            let has_jobs = view
+                .members()
+                .iter()
+                .any(|active| !active.stage.jobs.is_empty());
+            let is_gone = |name: &String| view.index_of(name).is_none() && has_jobs;
             let gone = others(at - 1).filter(is_gone);
             self.leaving_owners
                 .extend(gone.map(|name| (name, *from_ms)));
