@@ -186,6 +186,7 @@ const RARE_SHAPED: &[u64] = &[
     258860086, // A node stops, and its next run is killed after it has only skipped intervals.
     258860335, // A node misses a slot in its restart, and hands the target over at once.
     258862746, // A node leaves for good as all stop, and the last member has no jobs.
+    258864842, // A node is killed after a full disk, before its rule is saved again.
 ];
 
 #[test]

@@ -89,7 +89,8 @@ pub(super) struct Books {
     pub(super) starts: BTreeMap<(NodeId, Ms), Ms>,
     /// The times of the records that have gone unsent with a disk, or with a process on a full one.
     pub(super) results_lost: Vec<(Ms, Ms)>,
-    /// The nodes whose own staleness markers may be among those, and when they were lost.
+    /// The nodes whose own staleness markers may be among those, or whose next run has no
+    /// checkpoint to write them from, and when they were lost.
     pub(super) markers_lost: Vec<(NodeId, Ms)>,
     /// From the end of a node's oldest interval without results, until it was killed or paused.
     pub(super) results_delayed: Vec<(Ms, Ms)>,

@@ -60,7 +60,7 @@ pub enum Limit {
     /// A new node bootstraps the cluster while all others are down, or two nodes bootstrap one each
     /// and scrape the same slot, so aggregation begins anew.
     BootstrappedAgain,
-    /// Results go unsent with a lost or a full disk.
+    /// Results go unsent, or get no markers, with a lost or a full disk.
     ResultsLost,
     /// A dead node's result stays, because no target that was taken over shows its group again,
     /// or because the node is back with an empty disk before its peers write the marker. Peers that

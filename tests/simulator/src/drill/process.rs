@@ -209,8 +209,15 @@ impl Drill {
                 .chain(before.map(|range| range.0))
                 .min()
                 .map(|from_ms| (from_ms, ended_ms));
+            let mut rules = node
+                .wals
+                .values()
+                .filter_map(|wal| wal.aggregation.as_ref());
             if node.volume.is_full.load(Relaxed) || node.wals.values().any(OpenWal::is_suspended) {
                 self.lose_unwritten_results(id, ended_ms);
+            } else if rules.any(|rules| rules.files.has_unsaved()) {
+                // The disk has space again, but only the next interval would have saved the rule.
+                self.books.markers_lost.push((id, ended_ms));
             }
             for wal in std::mem::take(&mut self.nodes[id].wals).into_values() {
                 wal.end(&mut self.books, ended_ms);

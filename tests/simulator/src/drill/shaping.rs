@@ -12,7 +12,7 @@ use ringscrape_config::read_aggregation_rule;
 use ringscrape_model::relabel::shaping::Output;
 use ringscrape_shard::internal::aggregating::ScrapeStatus;
 use std::cell::RefCell;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::io::{self, Write};
 use std::rc::Rc;
 use std::sync::Arc;
@@ -66,9 +66,15 @@ pub(super) fn draw(random: &mut Random, keeps_unmatched: bool) -> Vec<String> {
 pub(super) struct CheckpointFiles {
     files: Rc<RefCell<BTreeMap<u64, Vec<u8>>>>,
     is_full: Arc<AtomicBool>,
+    /// The files whose last write in this run has failed.
+    unsaved: BTreeSet<u64>,
 }
 
 impl CheckpointFiles {
+    pub(super) fn has_unsaved(&self) -> bool {
+        !self.unsaved.is_empty()
+    }
+
     pub(super) fn earlier(&mut self) -> PreviousRules {
         PreviousRules::load(self, read_aggregation_rule)
     }
@@ -97,6 +103,10 @@ impl Checkpoints for CheckpointFiles {
         self.files
             .borrow_mut()
             .extend(is_saved.then_some((file, bytes)));
+        match is_saved {
+            true => self.unsaved.remove(&file),
+            false => self.unsaved.insert(file),
+        };
         is_saved
     }
 
@@ -126,6 +136,7 @@ impl Aggregation {
         let mut files = CheckpointFiles {
             files: volume.checkpoints.files.clone(),
             is_full: volume.is_full.clone(),
+            unsaved: BTreeSet::new(),
         };
         Self {
             rules: Rules::new(Node { name, is_clustered }, files.earlier()),
