@@ -187,6 +187,7 @@ const RARE_SHAPED: &[u64] = &[
     258860335, // A node misses a slot in its restart, and hands the target over at once.
     258862746, // A node leaves for good as all stop, and the last member has no jobs.
     258864842, // A node is killed after a full disk, before its rule is saved again.
+    258865137, // A target is new at a restart of all nodes, some time after a kill.
 ];
 
 #[test]

@@ -237,11 +237,20 @@ impl Drill {
             && self.all_stopped().contains(&second.timestamp_ms)
     }
 
-    /// Whether a node has stopped with all others, and never started again.
+    /// Whether a node has stopped with all others, or was killed within the lookback before that,
+    /// and has never started again.
     fn has_lost_node_at_restart(&self) -> bool {
-        self.books.stops.iter().any(|&(id, at_ms)| {
+        let stopped = self.all_stopped();
+        let stops = self.books.stops.iter();
+        let stops = stops.filter(|(_, at_ms)| stopped.contains(at_ms));
+        let lately = stopped.start - LOOKBACK_MS..stopped.end;
+        let kills = self
+            .kills
+            .iter()
+            .filter(|(_, at_ms)| lately.contains(at_ms));
+        stops.chain(kills).any(|&(id, at_ms)| {
             let mut later_starts = self.books.starts.range((id, at_ms)..(id, Ms::MAX));
-            self.all_stopped().contains(&at_ms) && later_starts.next().is_none()
+            later_starts.next().is_none()
         })
     }
 

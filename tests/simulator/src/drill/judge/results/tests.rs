@@ -116,6 +116,11 @@ fn a_new_target_may_miss_a_sum_for_one_scrape_interval_if_a_node_does_not_return
 
     drill.books.starts.insert((NODES - 1, END_MS), END_MS);
     assert!(!passes(&drill, &[], first_ms, -DOUBTFUL_VALUE));
+
+    drill.kills = vec![(0, stopped_ms - LOOKBACK_MS)];
+    assert!(passes(&drill, &[], first_ms, -DOUBTFUL_VALUE));
+    drill.kills = vec![(0, stopped_ms - LOOKBACK_MS - 1)];
+    assert!(!passes(&drill, &[], first_ms, -DOUBTFUL_VALUE));
 }
 
 #[test]
