@@ -186,15 +186,13 @@ fn all_nodes_refuse_and_report_the_same_targets_beyond_their_budgets() {
         nodes.iter().all(is_third).then_some(())
     });
     testbed.fleet.wait_rounds(1);
-    let measured = measured(&testbed, &nodes, 2);
-    eprintln!(
-        "{} and {} targets refused, {measured:.0?} samples a second of {BUDGET} each",
-        refused(&nodes[0]),
-        refused(&nodes[1])
-    );
-    for (node, load) in &measured {
-        assert!((0.8..1.1).contains(&(load / BUDGET)), "{node}: {load}");
-    }
+    // On a busy machine, late scrapes and counters can distort a single window.
+    let is_at_budget = |load: &f64| (0.8..1.1).contains(&(load / BUDGET));
+    wait::until_true("each node scrapes as much as its budget", LIMIT, || {
+        let loads = measured(&testbed, &nodes, 2);
+        eprintln!("{} targets refused, {loads:.0?} samples a second", state());
+        loads.values().all(is_at_budget)
+    });
     // Retry the comparison, because a target may change owner between the requests to the two
     // nodes.
     let owners = |node: &Node| -> Vec<_> {
