@@ -32,9 +32,20 @@ pub(super) struct MisdirectedHandovers {
     waiting: VecDeque<(u64, Misdirected)>,
     /// Those that have waited long enough, until the jobs can be asked.
     due: Vec<Misdirected>,
+    /// Those that have arrived before this node knew of any owners, as just after its start.
+    early: Vec<Misdirected>,
 }
 
 impl MisdirectedHandovers {
+    /// Schedules the review of the early handovers, if this timeline can decide about them.
+    pub(super) fn set_timeline(&mut self, timeline: &Timeline, now: Now) {
+        if has_members(timeline) {
+            let at_ms = now.monotonic_ms + REVIEW_INTERVAL_MS;
+            self.waiting
+                .extend(self.early.drain(..).map(|handover| (at_ms, handover)));
+        }
+    }
+
     pub(super) fn due_ms(&self) -> Option<u64> {
         self.waiting.front().map(|(at_ms, _)| *at_ms)
     }
@@ -47,6 +58,13 @@ impl MisdirectedHandovers {
             self.waiting.push_back((at_ms, handover));
         }
     }
+}
+
+fn has_members(timeline: &Timeline) -> bool {
+    timeline
+        .views()
+        .iter()
+        .any(|(_, view)| !view.members().is_empty())
 }
 
 /// Whether this node owns each target in any view from `since_ms` on. It is `None` if none of those
@@ -101,6 +119,9 @@ impl Custody {
             scrapes: scrapes.clone(),
             is_released: false,
         };
+        if !has_members(timeline) {
+            return self.misdirected.early.push(handover);
+        }
         handover.retain_foreign(jobs, timeline);
         self.misdirected.review_later(handover, self.now);
     }
@@ -186,8 +207,9 @@ mod tests {
     use super::*;
     use crate::protocol::HandoverKind;
     use crate::{IncomingHandover, PreviousRun, Reply};
-    use ringscrape_cluster::View;
     use ringscrape_cluster::fitness::unclaimed::{BorrowState, PROPAGATION_MS};
+    use ringscrape_cluster::member::Stage;
+    use ringscrape_cluster::view::{Active, View};
     use ringscrape_wal::definition::{Layout, Route, Target};
     use ringscrape_wal::scrape::Scrape;
     use std::sync::Arc;
@@ -248,6 +270,24 @@ mod tests {
         }
     }
 
+    fn timeline_of_sender() -> Timeline {
+        let sender = Active {
+            name: "sender".into(),
+            zone: "".into(),
+            stage: Stage {
+                from_ms: 0,
+                is_active: true,
+                weight: 1,
+                jobs: [].into(),
+                heavy: [].into(),
+            },
+        };
+        Timeline::new(
+            "me".into(),
+            vec![(i64::MIN, Arc::new(View::new(vec![sender])))],
+        )
+    }
+
     fn at(ms: u64) -> Now {
         Now {
             unix_ms: 1_800_000_000_000 + ms as i64,
@@ -277,7 +317,7 @@ mod tests {
     /// that arrives, and the next one after each step. Returns the nodes to which it passes the
     /// target on, and whether its shards count it in the end.
     fn outcome(kind: HandoverKind, owners: &[&'static str], step_ms: u64) -> (Vec<String>, bool) {
-        let timeline = Timeline::new("me".into(), vec![(i64::MIN, Arc::default())]);
+        let timeline = timeline_of_sender();
         let mut custody = Custody::new("me", 1, PreviousRun::default(), at(0));
         custody.take_over(handover(kind), &mut owned_by(owners[0]), &timeline, at(0));
         let mut receivers = Vec::new();
@@ -338,11 +378,31 @@ mod tests {
 
     #[test]
     fn a_target_without_a_known_owner_goes_on_counting() {
-        let timeline = Timeline::new("me".into(), vec![(i64::MIN, Arc::default())]);
+        let timeline = timeline_of_sender();
         let mut custody = Custody::new("me", 1, PreviousRun::default(), at(0));
         let scrapes = handover(HandoverKind::Direct).scrapes;
         custody.note_misdirected(&scrapes, &owned_by(""), &timeline);
         assert_eq!(custody.misdirected.due_ms(), None);
+    }
+
+    #[test]
+    fn a_handover_that_precedes_the_timeline_is_reviewed_after_it() {
+        let empty = Timeline::new("me".into(), vec![(i64::MIN, Arc::default())]);
+        let mut custody = Custody::new("me", 1, PreviousRun::default(), at(0));
+        let scrapes = handover(HandoverKind::Direct).scrapes;
+        custody.note_misdirected(&scrapes, &owned_by(""), &empty);
+        custody.misdirected.set_timeline(&empty, at(1_000));
+        assert_eq!(custody.misdirected.due_ms(), None);
+
+        let timeline = timeline_of_sender();
+        custody.misdirected.set_timeline(&timeline, at(7_000));
+        custody.tick(at(7_000 + REVIEW_INTERVAL_MS));
+        custody.review_misdirected(&owned_by("sender"), &timeline);
+        let is_release = |effect: &Effect| match effect {
+            Effect::NotifyShards(HandoverEvent::PassedOn(_), all) => all.len() == 1,
+            _ => false,
+        };
+        assert!(custody.take_effects().iter().any(is_release));
     }
 
     #[test]

@@ -95,6 +95,7 @@ impl Custody {
             self.bootstrap_fence_id = Some(fence_id_at(now.unix_ms));
             self.wait_for_all_wals(now);
         }
+        self.misdirected.set_timeline(&timeline, now);
         self.fence_results(&timeline, is_bootstrap_node, now);
     }
 
