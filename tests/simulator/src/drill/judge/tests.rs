@@ -320,6 +320,12 @@ fn a_dead_nodes_result_that_stays_is_noticed_unless_a_limit_explains_it() {
     assert_eq!(broken_with(back_soon), []);
     let back_late = |books: &mut Books| books.empty_starts.push((DEAD, START_MS + 32 * SECOND));
     assert_eq!(broken_with(back_late), [Rule::WrongResult]);
+    let unsaved = |books: &mut Books| books.markers_lost.push((DEAD, START_MS + 20 * SECOND));
+    assert_eq!(broken_with(unsaved), []);
+    let unsaved_before = |books: &mut Books| books.markers_lost.push((DEAD, START_MS + 9 * SECOND));
+    assert_eq!(broken_with(unsaved_before), [Rule::WrongResult]);
+    let of_peer = |books: &mut Books| books.markers_lost.push((0, START_MS + 20 * SECOND));
+    assert_eq!(broken_with(of_peer), [Rule::WrongResult]);
 }
 
 #[test]
