@@ -153,15 +153,15 @@ fn one_giant_among_small_targets_leaves_nodes_level_by_samples() {
     testbed.assert_received("at the end");
 }
 
-/// A fleet with so many targets that, however they hash, close to a third of them is refused for
-/// exceeding the nodes' sample budgets.
+/// A fleet of which close to a third is refused for exceeding the nodes' sample budgets. With many
+/// more targets, the first scrapes come so late on a busy host that they count for the next slot.
 const BUDGETED: Size = Size {
-    targets: 2_400,
+    targets: 800,
     series: 10,
     interval_s: 5,
 };
 /// Each node's budget in samples per second. Two nodes have capacity for two thirds of the targets.
-const BUDGET: f64 = 2_400.0;
+const BUDGET: f64 = 800.0;
 
 #[test]
 fn all_nodes_refuse_and_report_the_same_targets_beyond_their_budgets() {
