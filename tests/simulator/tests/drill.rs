@@ -189,6 +189,7 @@ const RARE_SHAPED: &[u64] = &[
     258864842, // A node is killed after a full disk, before its rule is saved again.
     258865137, // A target is new at a restart of all nodes, some time after a kill.
     300003361, // A handover for a killed node reaches its next run, which has no timeline yet.
+    55570334, // A new node hears all others stop, just before it becomes the first owner.
 ];
 
 #[test]

@@ -119,15 +119,10 @@ impl ResultTracker {
         }
         self.stopped_nodes
             .retain(|_, at_ms| *at_ms > now_ms - 2 * GOSSIP_SILENCE_MS);
-        // A node that has joined a cluster without owners does not know who the last owners were.
-        // So it assumes that an unknown node that stops now was one of them.
         let bootstrap_ms = self.takeovers.bootstrapped_ms;
         let is_new = self.was_ownerless && !self.has_seen_full_stop && !self.was_last_to_stop;
         if is_new && !is_known && bootstrap_ms > now_ms - GOSSIP_SILENCE_MS {
-            self.former_owners
-                .entry(node.to_owned())
-                .or_insert((now_ms.min(bootstrap_ms), true));
-            self.takeovers.had_peers = true;
+            self.assume_last_owner(node.to_owned(), now_ms);
         }
         if !self.owners.contains(node) && !self.former_owners.contains_key(node) {
             self.stopped_nodes.insert(node.to_owned(), now_ms);
@@ -135,6 +130,15 @@ impl ResultTracker {
         self.stop_announced_ms.insert(node.to_owned(), now_ms);
         self.stop_announced_ms
             .retain(|name, _| self.former_owners.contains_key(name));
+    }
+
+    /// A node that has joined a cluster without owners does not know who the last owners were. So
+    /// it assumes that an unknown node that announces its stop was one of them.
+    fn assume_last_owner(&mut self, node: String, announced_ms: i64) {
+        let left_ms = announced_ms.min(self.takeovers.bootstrapped_ms);
+        self.stop_announced_ms.insert(node.clone(), announced_ms);
+        self.former_owners.entry(node).or_insert((left_ms, true));
+        self.takeovers.had_peers = true;
     }
 
     pub(super) fn has_key(&self, key: u64) -> bool {
@@ -251,6 +255,7 @@ impl ResultTracker {
                 // just a moment before it.
                 let mut next = (begun - 1..views.len()).flat_map(others);
                 self.takeovers.had_peers |= self.was_last_to_stop && next.next().is_some();
+                let was_known_ownerless = self.was_ownerless;
                 self.was_ownerless |= is_bootstrap_node || coming[0].1.members().is_empty();
                 let previous_run_seen_ms = self.previous_run_seen_ms.take();
                 self.was_ownerless |= previous_run_seen_ms.is_some_and(|at_ms| at_ms < from_ms);
@@ -260,6 +265,12 @@ impl ResultTracker {
                     self.was_ownerless || Some(*left_ms) != previous_run_seen_ms
                 });
                 *bootstrap_ms = if self.was_ownerless { from_ms } else { 0 };
+                if self.was_ownerless && !was_known_ownerless {
+                    self.stopped_nodes.remove(&**timeline.me());
+                    for (node, announced_ms) in std::mem::take(&mut self.stopped_nodes) {
+                        self.assume_last_owner(node, announced_ms);
+                    }
+                }
             }
             Some(_) => {}
             None => self.was_ownerless |= std::mem::replace(bootstrap_ms, i64::MAX) != i64::MAX,
@@ -514,5 +525,40 @@ impl Custody {
                 left_ms,
             );
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use ringscrape_cluster::member::Stage;
+    use ringscrape_cluster::view::{Active, View};
+    use std::sync::Arc;
+
+    /// The former owners of a new node that hears a peer stop, and then learns of this owner.
+    fn former_owners_with(owner: &str) -> Vec<String> {
+        let mut tracker = ResultTracker::new(&BTreeMap::new(), false, false);
+        let node = "old".to_owned();
+        tracker.apply_notice(&StopNotice::Stays { node }, "me", 1_000);
+        let active = Active {
+            name: owner.into(),
+            zone: "".into(),
+            stage: Stage {
+                from_ms: 1_300,
+                is_active: true,
+                weight: 1,
+                jobs: [].into(),
+                heavy: [].into(),
+            },
+        };
+        let views = vec![(i64::MIN, Arc::new(View::new(vec![active])))];
+        tracker.set_timeline(&Timeline::new("me".into(), views), owner == "me", 1_350);
+        tracker.former_owners.into_keys().collect()
+    }
+
+    #[test]
+    fn a_node_that_has_just_stopped_is_a_former_owner_only_after_a_bootstrap() {
+        assert_eq!(former_owners_with("me"), ["old"]);
+        assert_eq!(former_owners_with("peer"), [""; 0]);
     }
 }
