@@ -1,13 +1,15 @@
 //! Fills a size-limited WAL while a receiver is down, and checks that a warning comes
 //! before any loss and that the loss is counted.
 
+use std::net::Ipv4Addr;
 use std::process::Command;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use ringscrape_tests::engine::{Engine, Running, ringscrape, sum_of_metric};
-use ringscrape_tests::recorder::{self, Recorder, ScriptedResponse};
+use ringscrape_tests::recorder::{Recorder, ScriptedResponse};
+use ringscrape_tests::server::{Server, answer};
 use ringscrape_tests::{net, wait};
 
 /// Timeout for every wait in these tests.
@@ -134,20 +136,22 @@ fn retention_counts_only_the_samples_of_the_target_that_kept_the_segment() {
     let exporter = crate::noisy_exporter(SERIES);
     let is_repaired = Arc::new(AtomicBool::new(false));
     let takes_all = is_repaired.clone();
-    let recorder = Recorder::judging(move |request| {
-        let series = recorder::decode(request).unwrap();
-        let mut labels = series.iter().flat_map(|series| series.labels.iter());
-        let is_bad = labels.any(|(_, value)| value == "bad") && !takes_all.load(Ordering::SeqCst);
-        ScriptedResponse::status(if is_bad { 401 } else { 204 })
+    // A receiver that decodes the requests is no faster than the scrapes on a busy machine, so the
+    // backlog would stay.
+    let receiver = Server::start(&[Ipv4Addr::LOCALHOST.into()], 0, move |request, stream| {
+        let body = snap::raw::Decoder::new().decompress_vec(&request.body)?;
+        let has_bad = String::from_utf8_lossy(&body).contains("job\x12\x03bad");
+        let is_refused = has_bad && !takes_all.load(Ordering::SeqCst);
+        answer(stream, if is_refused { 401 } else { 204 }, &[], b"")
     });
     let small = crate::noisy_exporter(1);
     let config = format!(
         "global: {{scrape_interval: 250ms, scrape_timeout: 250ms}}\n\
-         remote_write: [{{url: '{}', queue_config: {{max_backoff: 200ms}}}}]\n\
+         remote_write: [{{url: 'http://{}/w', queue_config: {{max_backoff: 200ms}}}}]\n\
          scrape_configs:\n\
          - {{job_name: good, static_configs: [{{targets: ['{}']}}]}}\n\
          - {{job_name: bad, static_configs: [{{targets: ['{}']}}]}}\n",
-        recorder.url("w"),
+        receiver.address(),
         exporter.address(),
         small.address()
     );
