@@ -84,7 +84,9 @@ impl Cases {
              {ciphers} {nginx}"
         ));
         let keys = format!("scheme: https, tls_config: {{{keys}}}");
-        self.site.job(address, &[&keys], expected);
+        // Each refused scrape needs a new handshake, and one server does all of them.
+        self.site
+            .job(address, &[&keys, "scrape_interval: 3s"], expected);
     }
 
     fn pem(&self, name: &str) -> String {
