@@ -22,7 +22,7 @@ use super::folder::StorageFolder;
 use super::gate::Gate;
 use super::pace::{DiskSchedule, WalState};
 use super::resting::IdleCursors;
-use futures_util::future::join4;
+use futures_util::future::{Either, join4, select};
 use ringscrape_config::EndpointConfig;
 use ringscrape_wal::caps::CapAlarms;
 use ringscrape_wal::log::{ShardLog, Write};
@@ -31,6 +31,7 @@ use stall::StallTimer;
 use std::cell::{Cell, RefCell};
 use std::collections::VecDeque;
 use std::path::{Path, PathBuf};
+use std::pin::pin;
 use std::rc::Rc;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -282,16 +283,19 @@ impl<D: Disk> DriverState<D> {
     }
 
     async fn write_loop(&self) {
+        let mut before = self.wal.borrow().written_end();
         while !self.is_stopping.get() {
-            self.write_gate.wait().await;
+            if !self.housekeeping_due.get() {
+                self.write_gate.wait().await;
+            }
             self.write_wait.begin(self.disk.now());
             self.operations_running.update(|active| active + 1);
-            let before = self.wal.borrow().written_end();
             self.write().await;
             // Let `watch_files` open a new segment at once. If it were deleted before that, it
             // could not be restored.
             let end = self.wal.borrow().written_end();
             let is_new = end.segment != before.segment || (before.offset == 0 && end.offset > 0);
+            before = end;
             let is_due = self.housekeeping_due.take();
             if is_new || (is_due && self.needs_watching()) {
                 self.watch_files().await;
@@ -303,6 +307,17 @@ impl<D: Disk> DriverState<D> {
             self.operations_running.update(|active| active - 1);
         }
         self.write_last().await;
+    }
+
+    /// Goes on writing records until `work` is done. `work` must not touch segment files.
+    async fn write_during(&self, work: impl Future<Output = ()>) {
+        let mut work = pin!(work);
+        while let Either::Right(_) = select(&mut work, pin!(self.write_gate.wait())).await {
+            // Resuming changes the positions of records, which `work` may be saving.
+            if !self.wal.borrow().suspended() {
+                self.write().await;
+            }
+        }
     }
 
     /// Writes the remaining records at shutdown, without waiting for a running sync, which may be
@@ -393,9 +408,6 @@ impl<D: Disk> DriverState<D> {
         match write {
             Write::Create { segment } => {
                 let file = self.disk.create_new(&self.segment_path(segment)).await?;
-                if self.options.sync != SyncPolicy::Never {
-                    self.disk.sync_dir(self.dir()).await?;
-                }
                 if self.wal.borrow().suspended() {
                     // The segment was abandoned during the await and must not count as synced.
                     return Ok(());
@@ -469,7 +481,14 @@ impl<D: Disk> DriverState<D> {
             return true;
         }
         let started = self.disk.now();
-        if let Err(failed) = self.disk.sync(&open.file).await {
+        let synced = async {
+            // A power cut may undo the creation of a file until its directory is synced.
+            if self.wal.borrow().synced_end() <= Position::new(open.segment, 0) {
+                self.disk.sync_dir(self.dir()).await?;
+            }
+            self.disk.sync(&open.file).await
+        };
+        if let Err(failed) = synced.await {
             self.suspend("sync", failed);
             return false;
         }

@@ -64,14 +64,18 @@ impl<D: Disk> DriverState<D> {
         for deletion in &deletions {
             self.delete(deletion).await;
         }
-        if !deletions.is_empty()
-            && !self.file_watch.is_lost()
-            && self.options.sync != SyncPolicy::Never
-            && let Err(failed) = self.disk.sync_dir(self.dir()).await
-        {
-            warn!(dir = %self.dir().display(), error = %failed.error, "cannot sync the WAL's directory");
-        }
-        self.save_cursors().await;
+        let save = async {
+            if !deletions.is_empty()
+                && !self.file_watch.is_lost()
+                && self.options.sync != SyncPolicy::Never
+                && let Err(failed) = self.disk.sync_dir(self.dir()).await
+            {
+                warn!(dir = %self.dir().display(), error = %failed.error, "cannot sync the WAL's directory");
+            }
+            self.save_cursors().await;
+        };
+        // A sync can take seconds on a busy disk, and a kill loses the records that wait for it.
+        self.write_during(save).await;
     }
 
     /// Counts the unsent samples of removed endpoints, to show them and to know how many are lost

@@ -146,6 +146,19 @@ impl TestDisk {
         self.pass().await;
         result.expect("BUG: nothing completes without power")
     }
+
+    async fn operate_sync(
+        &self,
+        effect: impl FnOnce(&mut State) -> io::Result<()>,
+    ) -> Result<(), Failed> {
+        poll_fn(|_| match self.state().faults.syncs_hang {
+            true => Poll::Pending,
+            false => Poll::Ready(()),
+        })
+        .await;
+        let synced = self.operate(effect).await;
+        synced.map_err(|error| Failed::of(WriteFailure::Sync, error))
+    }
 }
 
 impl Disk for TestDisk {
@@ -178,13 +191,11 @@ impl Disk for TestDisk {
     }
 
     async fn sync(&self, file: &TestFile) -> Result<(), Failed> {
-        let synced = self.operate(|state| state.sync(file.0)).await;
-        synced.map_err(|error| Failed::of(WriteFailure::Sync, error))
+        self.operate_sync(|state| state.sync(file.0)).await
     }
 
     async fn sync_dir(&self, dir: &Path) -> Result<(), Failed> {
-        let synced = self.operate(|state| state.sync_dir(dir)).await;
-        synced.map_err(|error| Failed::of(WriteFailure::Sync, error))
+        self.operate_sync(|state| state.sync_dir(dir)).await
     }
 
     async fn remove(&self, path: &Path) -> io::Result<()> {

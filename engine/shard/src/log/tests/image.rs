@@ -46,6 +46,8 @@ impl Random {
 pub(super) struct Faults {
     pub(super) write_fails_in: u64,
     pub(super) sync_fails_in: u64,
+    /// Syncs of open files and of directories do not complete.
+    pub(super) syncs_hang: bool,
     /// No file can be created, changed or removed.
     pub(super) read_only: bool,
     /// The disk's capacity in bytes, for all files together.

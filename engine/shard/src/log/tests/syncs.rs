@@ -134,6 +134,23 @@ fn cursors_are_synced_while_the_wal_cannot_be_written() {
 }
 
 #[test]
+fn a_kill_while_syncs_hang_loses_only_the_last_quarter_second() {
+    for (seed, up_seconds) in (0..).zip(0..12) {
+        let (disk, mut model, mut run) = acknowledged_for(up_seconds, seed);
+        disk.set_faults(Faults {
+            syncs_hang: true,
+            ..Faults::default()
+        });
+        scrape(&mut run, &mut model, 5, false);
+        let required = model.appended - TURNS_PER_SECOND / 4;
+        run.crash(&mut model);
+        drain(&disk.after_kill(), &mut model, SyncPolicy::default());
+        let lost = (0..required).filter(|number| !model.received.contains(number));
+        assert_eq!(lost.count(), 0, "after {up_seconds} s");
+    }
+}
+
+#[test]
 fn a_write_that_hangs_is_reported_and_loses_nothing() {
     let (disk, mut model, mut run) = acknowledged_for(2, 5);
     let second = Duration::from_secs(1);
