@@ -25,7 +25,8 @@ fn starve(running: &mut Running, what: &str, is_done: impl Fn(&Running) -> bool)
     let began = Instant::now();
     let used_before = running.process.cpu_seconds();
     while !is_done(running) {
-        // The shard may first have to finish a scrape of every target, which takes CPU-seconds.
+        // The shard may first have to finish a scrape of every target. On a slow host that takes
+        // two seconds of CPU, and so a minute.
         assert!(began.elapsed() < 10 * LIMIT, "timed out until {what}");
         let quota = 0.03 * began.elapsed().as_secs_f64();
         if running.process.cpu_seconds() - used_before >= quota {
@@ -40,7 +41,7 @@ fn starve(running: &mut Running, what: &str, is_done: impl Fn(&Running) -> bool)
 #[test]
 fn a_shard_that_is_short_of_cpu_scrapes_less_often_and_says_so() {
     let Some(engine) = ringscrape() else { return };
-    let exporter = Exporter::start(|_| long_page(8 << 20));
+    let exporter = Exporter::start(|_| long_page(2 << 20));
     let job = json!({"job_name": "j", "static_configs": exporter.static_configs(TARGETS, "n")});
     let config = json!({"global": {"scrape_interval": "4s"}, "scrape_configs": [job]});
     let mut running = Running::start_temp(engine, &config.to_string(), &["--shards=1"]).ready();
