@@ -132,10 +132,12 @@ fn names_without_a_response_hold_up_no_others() {
     };
     network.serve("127.0.0.1 near.test\n");
     let _exporter = network.exporter();
-    let silent = Vec::from_iter((0..400).map(|number| format!("h{number}.far.test:9100")));
+    let silent = Vec::from_iter((0..100).map(|number| format!("h{number}.far.test:9100")));
     let far = json!({"job_name": "far", "static_configs": [{"targets": silent}]});
-    let agent = network.run(&config(5, std::slice::from_ref(&far)).to_string());
-    wait::until_true("many lookups are open", LIMIT, || agent.scrapes().1 >= 100);
+    // This allows 64 queries at a time, and the silent names have 200. Many more would keep
+    // dnsmasq too busy to answer at once.
+    let agent = network.run_with_files(1024, &config(5, std::slice::from_ref(&far)).to_string());
+    wait::until_true("many lookups are open", LIMIT, || agent.scrapes().1 >= 25);
 
     let both = config(5, &[far, job("near", "near.test")]).to_string();
     network.within(|| agent.running.reload(&both)).expect(200);

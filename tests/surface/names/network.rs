@@ -2,7 +2,8 @@
 //! program and its targets run.
 
 use std::net::{IpAddr, Ipv4Addr};
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
+use std::process::Command;
 use std::sync::Arc;
 
 use ringscrape_tests::engine::{self, Engine, Running, sum_of_metric};
@@ -120,7 +121,18 @@ impl Network {
 
     /// Starts the program.
     pub(super) fn run(&self, config: &str) -> Agent {
-        let mut command = self.lan.command(0, engine::ringscrape());
+        self.start(self.lan.command(0, engine::ringscrape()), config)
+    }
+
+    /// Starts the program with a limit on open files.
+    pub(super) fn run_with_files(&self, files_max: u64, config: &str) -> Agent {
+        let mut command = self.lan.command(0, Path::new("prlimit"));
+        command.arg(format!("--nofile={files_max}"));
+        command.arg(engine::ringscrape());
+        self.start(command, config)
+    }
+
+    fn start(&self, mut command: Command, config: &str) -> Agent {
         command.args(Engine::Ringscrape.command().get_args());
         command.args(["--shards=1", "--web.enable-lifecycle"]);
         let mut running = Running::start_command(Engine::Ringscrape, command, config);
