@@ -110,7 +110,8 @@ fn prepare(root: &Path, report: &mut Report) -> Settings {
 /// The whole run takes no longer for that, since the parts that compute end last.
 fn end_to_end(suites: &Programs, settings: &Settings, report: &mut Report) {
     let finish = |mut command: Command| {
-        command.arg("--test-threads=9");
+        let (name, threads) = test::FEWER_THREADS;
+        command.env(name, std::env::var_os(name).unwrap_or(threads.into()));
         settings.apply(command)
     };
     suites.run("end-to-end", finish, report);
