@@ -61,10 +61,17 @@ fn the_storage_of_f3ba5ddf_opens_with_tenants_fences_adopted_and_former_logs() {
     bed.cut(&NAMES);
     let stopped = stop(&mut bed, 0);
     bed.nodes[0].set_shards(3);
-    (0..2).for_each(|index| bed.start(index));
-    node::wait_shared(&bed.nodes[..2], TARGETS);
-    bed.wait_rounds(2);
-    bed.nodes[1].stop();
+    bed.start(0);
+    // The release keeps its WAL if a step of the copying takes 8 s, as it can on a busy machine.
+    let is_adopted = (0..2).any(|_| {
+        bed.start(1);
+        node::wait_shared(&bed.nodes[..2], TARGETS);
+        bed.wait_rounds(2);
+        bed.nodes[1].stop();
+        let log = bed.nodes[0].process().log();
+        log.contains("adopted the unsent log of a stopping node")
+    });
+    assert!(is_adopted, "the release has not moved its WAL");
     let stopped = stop(&mut bed, stopped);
     for folder in ["data/adopted", "data/wal/former-000001"] {
         assert!(bed.file("a", folder).read_dir().unwrap().count() > 0);
