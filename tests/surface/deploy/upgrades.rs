@@ -41,7 +41,7 @@ fn values() -> Value {
     })
 }
 
-/// Each release needs a name of its own, because objects may outlast `helm uninstall --wait`.
+/// Each release needs a name of its own, because objects may outlast `helm uninstall`.
 fn check_upgrade(commit: &str, prefix: &str, settings: &str) {
     let name = format!("{prefix}-{commit}");
     administer(&format!(
@@ -63,8 +63,10 @@ fn check_upgrade(commit: &str, prefix: &str, settings: &str) {
         ));
         assert_eq!(kept(), before);
     }
+    // `helm uninstall --wait` sometimes fails at once, because an object is still terminating.
     administer(&format!(
-        "helm uninstall --wait --cascade=foreground {name}"
+        "helm uninstall {name}
+         kubectl delete --ignore-not-found pod/{name}-0"
     ));
 }
 
