@@ -37,6 +37,8 @@ spec:
     image: test.example/busybox:1
     ports: [{name: web, containerPort: 8080}]
     volumeMounts: [{name: state, mountPath: /state}]
+    # Without a request it would get almost no CPU while other pods start.
+    resources: {requests: {cpu: 100m}}
     readinessProbe: {tcpSocket: {port: web}, periodSeconds: 2}
     command:
     - /bin/sh

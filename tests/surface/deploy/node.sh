@@ -9,6 +9,10 @@ here=$PWD
 node=198.51.100.1
 api=203.0.113.1
 
+# The priority of a process counts only within its cgroup, so work at idle priority outside the test
+# would take half of the CPU. Not every host lets the test raise its weight.
+echo 102400 >/sys/fs/cgroup/cpu/cpu.shares || echo 10000 >/sys/fs/cgroup/cpu.weight || true
+
 hostname node-a
 ip link add pods type bridge
 ip link set pods address 02:00:00:00:00:01 up
