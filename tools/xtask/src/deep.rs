@@ -2,6 +2,7 @@
 
 use std::path::{Path, PathBuf};
 use std::process::Command;
+use std::sync::mpsc;
 
 use crate::dist::{image, program::Program};
 use crate::instructions::{self, Purpose};
@@ -30,13 +31,17 @@ pub(crate) fn run(root: &Path, report: &mut Report) {
         return;
     };
     let settings = prepare(root, report);
+    let (units_running, units_ended) = mpsc::channel::<()>();
     let waiting = |report: &mut Report| {
         end_to_end(&suites, &settings, report);
         over_epoll(root, &suites, report);
+        // The unit tests do not run at idle priority, so the heavy tests would miss scrapes.
+        let _closed = units_ended.recv();
         heavy(root, &suites, &settings, report);
     };
     let computing = |report: &mut Report| {
         test::units(root, &settings, report);
+        drop(units_running);
         report.side_by_side(
             |report| simulations::run(root, report),
             |report| checks(root, report),
