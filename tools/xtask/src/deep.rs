@@ -11,12 +11,12 @@ use crate::report::Report;
 use crate::test::{self, Settings};
 use crate::{checked, deny, fuzz, lint, packages, public_items, released, run, simulations};
 
-/// The variables that make the randomised tests run more cases.
-const MORE_CASES: [(&str, &str); 5] = [
+/// The variables that make the randomised tests run more cases. Property tests draw new cases, but
+/// keep their own counts, because the cost of a case differs a thousandfold among them.
+const MORE_CASES: [(&str, &str); 4] = [
     ("RINGSCRAPE_TEST_SENDER_SEEDS", "1000"),
-    ("PROPTEST_CASES", "500"),
     ("RINGSCRAPE_TEST_KILLS", "200"),
-    ("RINGSCRAPE_POWER_CASES", "600"),
+    ("RINGSCRAPE_POWER_CASES", "200"),
     ("RINGSCRAPE_TEST_OUTAGE_S", "120"),
 ];
 /// The variables that name the current programs with which ringscrape is compared.
@@ -101,6 +101,7 @@ fn prepare(root: &Path, report: &mut Report) -> Settings {
     settings.set_default("RINGSCRAPE_TEST_RELEASES", released::programs(root));
     if let Ok(seed) = simulations::first_seed(root) {
         settings.set_default("RINGSCRAPE_TEST_SENDER_FIRST", seed.to_string());
+        settings.set_default("RINGSCRAPE_POWER_FIRST", seed.to_string());
     }
     for (variable, name) in PEERS {
         let program = peers.join("usr/bin").join(name);

@@ -1,8 +1,9 @@
 //! Cuts the power at every operation of the driver, and checks that no synced record is lost,
 //! invented or reordered.
 //!
-//! `RINGSCRAPE_POWER_CASES` sets the number of cases; each is repeated with a cut at every one of
-//! its operations. `RINGSCRAPE_POWER_CASE=CASE:CUT` reruns one case, as printed by a failure.
+//! `RINGSCRAPE_POWER_FIRST` and `RINGSCRAPE_POWER_CASES` select the cases; each is repeated with a
+//! cut at every one of its operations. `RINGSCRAPE_POWER_CASE=CASE:CUT` reruns one case, as printed
+//! by a failure.
 
 use super::disk::TestDisk;
 use super::image::{Faults, Random};
