@@ -53,6 +53,7 @@ fn case(seed: u64, cut_at: Option<u64>, totals: &Totals) -> u64 {
         1 | 2 => faults.sync_fails_in = 3,
         3 => faults.space_bytes = Some(random.below(4_000)),
         4 => faults.read_only = true,
+        5 => (faults.write_fails_in, faults.sync_fails_in) = (6, 4),
         _ => {}
     }
     if faults != Faults::default() {

@@ -96,6 +96,8 @@ pub(super) struct Run {
     at_end: bool,
     /// Numbers and positions of this run's records.
     places: Vec<(u32, Position)>,
+    /// How many of them have ever counted as synced. Writing one again must not undo that.
+    synced: usize,
     saved: Option<Position>,
 }
 
@@ -123,6 +125,7 @@ impl Run {
             last_received: None,
             at_end: false,
             places: Vec::new(),
+            synced: 0,
             saved: None,
         })
     }
@@ -218,8 +221,16 @@ impl Run {
             if !self.ended {
                 self.ended = self.running.as_mut().poll(&mut context).is_ready();
             }
+            self.note_synced();
             self.note_saved();
         }
+    }
+
+    fn note_synced(&mut self) {
+        let wal = self.wal.borrow();
+        let unsynced = self.places[self.synced..].iter();
+        let is_synced = |(_, place): &&(u32, Position)| wal.place_of(*place) < wal.synced_end();
+        self.synced += unsynced.take_while(is_synced).count();
     }
 
     fn note_saved(&mut self) {
@@ -263,13 +274,8 @@ impl Run {
 
     /// Ends the run as a crash would, and notes in the model which records are synced.
     pub(super) fn crash(self, model: &mut Model) {
-        let wal = self.wal.borrow();
-        let synced = wal.synced_end();
-        let promised = self
-            .places
-            .iter()
-            .filter(|(number, place)| !model.is_other(*number) && wal.place_of(*place) < synced);
-        let promised: Vec<u32> = promised.map(|(number, _)| *number).collect();
+        let synced = self.places[..self.synced].iter().map(|(number, _)| *number);
+        let promised = Vec::from_iter(synced.filter(|number| !model.is_other(*number)));
         model.promised.extend(promised);
         model.saved = model.saved.max(self.saved);
     }
