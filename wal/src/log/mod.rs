@@ -415,16 +415,16 @@ impl ShardLog {
         let to = self.end();
         self.memory_only_position = None;
         self.quota.total(Measure::Unwritten, 0);
-        let Some(from) = self.rewrite_from.take() else {
+        let Some(safe) = self.rewrite_from.take() else {
             return;
         };
-        let mut from = from.max(self.tail.start());
+        let mut from = safe.max(self.tail.start());
         if let Some((before, _)) = self.replaces
-            && self.low_water >= self.tail.start()
+            && safe <= start_of(before.until_segment)
+            && self.tail.start() <= self.low_water.max(before.from)
         {
-            // The previous rewrite after a disk failure is not synced yet, so extend the range of
-            // replaced records back to its start. This loses nothing, because every record that has
-            // left memory is acknowledged.
+            // No header that names the previous range is known to be on disk, so this range takes
+            // it in. That loses nothing, because each of its records is in memory or acknowledged.
             from = from.min(before.from);
         }
         self.segments.cut(from);

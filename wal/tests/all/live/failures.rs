@@ -79,6 +79,58 @@ fn the_next_run_knows_where_the_copies_of_rewritten_records_end() {
     assert_eq!(times(&after), Vec::from_iter(10..15));
 }
 
+/// A WAL that has synced records 0 to 4, and is about to write 5 to 9 again after a failed sync.
+fn resumed_after_a_failed_sync() -> Bench {
+    let mut bench = Bench::new(LogOptions {
+        hold_until_synced: true,
+        ..LogOptions::default()
+    });
+    append(&mut bench, 0..5);
+    bench.flush();
+    append(&mut bench, 5..10);
+    bench.write_without_sync();
+    bench.wal.write_failed(WriteFailure::Sync);
+    bench.wal.resume(0);
+    bench
+}
+
+fn times_after_a_restart(bench: &Bench) -> Vec<i64> {
+    let recovered = bench.recover().segments;
+    let read = read_from(&mut bench.reader(), &recovered, Position::default());
+    times(&read)
+}
+
+#[test]
+fn no_record_is_read_twice_if_its_first_copy_never_reached_the_disk() {
+    for failure in [WriteFailure::Io, WriteFailure::Sync] {
+        let mut bench = resumed_after_a_failed_sync();
+        // The new file is synced while it is still empty.
+        bench.wal.synced(Position::new(bench.wal.end().segment, 0));
+        bench.wal.take_writes(0);
+        bench.wal.write_failed(failure);
+        bench.wal.resume(0);
+        bench.flush();
+        let times = times_after_a_restart(&bench);
+        assert_eq!(times, Vec::from_iter(0..10), "{failure:?}");
+    }
+}
+
+#[test]
+fn synced_copies_survive_a_second_failure_and_a_power_cut() {
+    let mut bench = resumed_after_a_failed_sync();
+    bench.wal.release(Position::new(1, 0));
+    bench.write_without_sync();
+    let (eighth, _) = bench.appended[8];
+    bench.wal.synced(bench.wal.place_of(eighth));
+    bench.wal.write_failed(WriteFailure::Sync);
+    bench.wal.resume(0);
+    bench.write_without_sync();
+    // Only the headers of the last segment reach the disk.
+    let last = segment_path(bench.wal.end().segment);
+    bench.storage.truncate(&last, 128).unwrap();
+    assert_eq!(times_after_a_restart(&bench), Vec::from_iter(0..8));
+}
+
 /// An endpoint whose cursor lies among rewritten records can continue from its old position, both
 /// from memory and from disk.
 #[test]

@@ -118,6 +118,11 @@ fn positions_stay_valid_while_records_that_were_rewritten_twice_are_unsent() {
 }
 
 #[test]
+fn a_sync_of_an_empty_segment_does_not_bring_replaced_records_back() {
+    checked(73_150_502, Some(64), &Totals::default());
+}
+
+#[test]
 fn no_power_cut_loses_invents_or_reorders_anything() {
     let totals = Totals::default();
     if let Ok(one) = std::env::var("RINGSCRAPE_POWER_CASE") {
