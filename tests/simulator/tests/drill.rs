@@ -262,6 +262,7 @@ const RARE_LONG: &[u64] = &[
     7000020, // A target comes back just after a partition, with samples from before it.
     125001098, // A lone node takes over targets that wait for late ones at their owner.
     82412416, // A node returns after its fence has opened for a tenant that other fences hold.
+    184774787, // A node takes over just after an outage in which all its samples were held back.
 ];
 
 #[test]

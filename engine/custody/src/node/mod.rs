@@ -164,8 +164,9 @@ pub struct Custody {
     missed_slots: missed_slots::MissedSlots,
     /// The id of the fences that this run closed when it last became a bootstrap node.
     bootstrap_fence_id: Option<u64>,
-    /// When this run started, if the previous run ended during a receiver outage.
-    started_in_outage_ms: Option<i64>,
+    /// When the previous run or a peer last told of a backlog. A node whose samples are all held
+    /// back makes no requests, so its own shards do not learn of an outage.
+    backlog_reported_ms: Option<i64>,
     /// When a handover last brought or forwarded series whose target key has changed, on the wall
     /// clock.
     rekeyed_ms: Option<i64>,
@@ -387,7 +388,7 @@ impl Custody {
             retained_keys: BTreeSet::new(),
             missed_slots: missed_slots::MissedSlots::default(),
             bootstrap_fence_id: None,
-            started_in_outage_ms: was_in_outage.then_some(now.unix_ms),
+            backlog_reported_ms: was_in_outage.then_some(now.unix_ms),
             rekeyed_ms: None,
             wals: BTreeMap::new(),
             watch_loops: BTreeMap::new(),

@@ -476,6 +476,9 @@ impl Custody {
             .entry(dependency.awaited_wal.clone())
             .or_default();
         report.has_backlog = has_backlog;
+        if has_backlog {
+            self.backlog_reported_ms = Some(self.now.unix_ms);
+        }
         stalls::update_stalls(&mut report.stalls, &mut unacknowledged);
         let entries = unacknowledged.iter_mut().map(|(_, entries)| entries);
         let entries = entries.chain(report.stalls.values_mut().map(|stall| &mut stall.entries));

@@ -1128,6 +1128,27 @@ fn a_holder_that_is_merely_slow_to_send_is_no_sign_of_backlogs() {
 }
 
 #[test]
+fn a_backlog_that_was_awaited_until_a_moment_ago_is_a_sign_of_others() {
+    for (later_s, waits_for) in [(10, &["crashed", "other"][..]), (130, &["crashed"][..])] {
+        let mut cluster = Cluster::of(&["a", "b"]);
+        cluster.members = vec![vec!["other"]];
+        cluster.set_state("b", 204, Some(START_MS));
+        cluster.nodes.get_mut("b").unwrap().behind = vec!["receiver".to_owned()];
+        cluster.hand_over("b", "a", 1);
+        cluster.run(3);
+        cluster.set_state("b", 204, None);
+        cluster.nodes.get_mut("b").unwrap().behind.clear();
+        cluster.run(later_s);
+        assert!(cluster.waits_for("a").is_empty());
+
+        cluster.hand_over("crashed", "a", 2);
+        cluster.with("a", |custody, now| custody.on_peer_crashed("crashed", now));
+        cluster.run(0);
+        assert_eq!(cluster.waits_for("a"), waits_for);
+    }
+}
+
+#[test]
 fn the_shards_get_one_fence_for_all_wals_also_after_a_restart() {
     let mut cluster = Cluster::of(&["a"]);
     cluster.members = vec![vec!["b", "c", "d"]];

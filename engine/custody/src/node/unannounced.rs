@@ -544,7 +544,7 @@ impl Custody {
 
     pub(super) fn on_backlog_states(&mut self, now: Now, then: WalListPurpose, reply: Reply) {
         let since_ms = now.unix_ms - RECENT_WINDOW_MS;
-        let has_backlog_signs = self.started_in_outage_ms > Some(since_ms)
+        let has_backlog_signs = self.backlog_reported_ms > Some(since_ms)
             || self.minority.has_seen_backlogs(now.monotonic_ms)
             || self.wals[&OWN_WAL].awaits_backlog(now)
             || matches!(reply, Reply::ShardStates(shards)
