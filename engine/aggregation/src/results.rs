@@ -30,8 +30,9 @@ pub(crate) struct Results {
     pub(crate) intervals: u64,
     /// The end of the interval during which this node last stopped.
     pub(crate) stopped_ms: i64,
-    /// Totals' initial zeros are dated after this time if possible, because an earlier run that
-    /// left no checkpoint may have written totals until then.
+    /// Totals' initial zeros are dated after this time if possible, because an earlier run on
+    /// another disk may have written totals until then. A checkpoint does not rule that out, since
+    /// a short run may lie in between.
     #[serde(skip)]
     pub(crate) zeros_from_ms: i64,
 }

@@ -190,6 +190,7 @@ const RARE_SHAPED: &[u64] = &[
     258865137, // A target is new at a restart of all nodes, some time after a kill.
     300003361, // A handover for a killed node reaches its next run, which has no timeline yet.
     55570334, // A new node hears all others stop, just before it becomes the first owner.
+    184775056, // A node gets an empty disk, and is killed before its first results.
 ];
 
 #[test]

@@ -154,7 +154,8 @@ impl RunningRule {
             let can_tell = progress.positions.len() == shard_count;
             this.replayed_results = (progress.are_results_new && can_tell).then(Vec::new);
             this.restored = Some(progress);
-        } else if process.takeovers.is_some() {
+        }
+        if process.takeovers.is_some() {
             this.results.zeros_from_ms =
                 process.started_ms + HANDOVER_TIMEOUT_MS + ending::CLOSE_AHEAD_MS;
         }
