@@ -191,6 +191,7 @@ const RARE_SHAPED: &[u64] = &[
     300003361, // A handover for a killed node reaches its next run, which has no timeline yet.
     55570334, // A new node hears all others stop, just before it becomes the first owner.
     184775056, // A node gets an empty disk, and is killed before its first results.
+    184775272, // A new target moves before any scrape of it has succeeded.
 ];
 
 #[test]

@@ -292,7 +292,7 @@ impl Collector {
     }
 
     /// Adds a source for a target that has no current one. Returns `None` if the target needs none,
-    /// because it has no inputs and was not taken over.
+    /// because it has no inputs and its next owner has nothing to learn from this node.
     fn add_source(&mut self, scrape: &Scrape, facts: ScrapeFacts, has_inputs: bool) -> Option<u32> {
         let key = scrape.target.key;
         let at_ms = scrape.timestamp_ms;
@@ -308,7 +308,10 @@ impl Collector {
             },
             None => self.new_source(key, at_ms, facts),
         };
-        if has_inputs || source.taken_ms.is_some() {
+        // Without a source, the next owner of a new target that is not up yet would have to assume
+        // that its inputs were lost.
+        let is_starting = facts.standing == ScrapeHistory::New && !record::is_up(scrape);
+        if has_inputs || source.taken_ms.is_some() || is_starting && !stays {
             self.settings.set_unmatched(key, false);
             return Some(self.sources.add(source));
         }

@@ -314,6 +314,27 @@ fn a_first_counter_is_new_after_a_move_and_failed_scrapes_which_delay_no_result(
 }
 
 #[test]
+fn a_counter_is_new_after_the_move_of_a_target_that_was_not_up_yet() {
+    let rule = "match: x, by: [job], outputs: [increase]";
+    let [mut a, mut b] = ["a", "b"].map(|name| Process::new(rule, 1, Some(name)));
+    a.discover(1);
+    a.scrape(1, 18, &[]);
+    a.run_until(21);
+    let Shard { intake, wal, .. } = a.shard(1);
+    let handover = ("b".into(), scrape(1, 18, &[]).into());
+    intake.hand_over(handover, (ms(21), ms(23)), wal, ms(21));
+    a.run_until(21);
+    let (_, handover) = a.shard(1).intake.take_handovers(ms(21)).next().unwrap();
+    b.run_until(21);
+    let Shard { intake, wal, .. } = b.shard(1);
+    intake.receive_handover(&handover, true, wal, ms(21));
+    b.scrape(1, 23, &[("y", 1.0)]);
+    b.scrape(1, 28, &[("y", 1.0), ("x", 7.0)]);
+    b.run_until(30);
+    assert_eq!(b.series(""), "30:7");
+}
+
+#[test]
 fn a_handover_that_is_passed_on_counts_once_in_each_interval() {
     let rule = "match: x, by: [job], dedup_interval: 10s, outputs: [sum, increase]";
     let [mut a, mut b, mut c] = ["a", "b", "c"].map(|name| Process::new(rule, 1, Some(name)));
