@@ -192,6 +192,7 @@ const RARE_SHAPED: &[u64] = &[
     55570334, // A new node hears all others stop, just before it becomes the first owner.
     184775056, // A node gets an empty disk, and is killed before its first results.
     184775272, // A new target moves before any scrape of it has succeeded.
+    260418646, // A node leaves for good as all stop, with a removed target's last sample.
 ];
 
 #[test]

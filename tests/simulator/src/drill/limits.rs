@@ -60,6 +60,8 @@ pub enum Limit {
     /// A new node bootstraps the cluster while all others are down, or two nodes bootstrap one each
     /// and scrape the same slot, so aggregation begins anew.
     BootstrappedAgain,
+    /// A node loses its inputs at a stop, while `dedup_interval` holds back a target's last scrape.
+    HeldValueLost,
     /// Results go unsent, or get no markers, with a lost or a full disk.
     ResultsLost,
     /// A dead node's result stays, because no target that was taken over shows its group again,
@@ -82,6 +84,7 @@ impl Limit {
     pub fn runs_max(self, mode: Mode, runs: usize) -> usize {
         let share = match (mode, self) {
             (_, Self::KilledInMove | Self::BootstrappedAgain | Self::NewTargetSummedLate) => 0.002,
+            (_, Self::HeldValueLost) => 0.002,
             (Mode::Plain, Self::SlotsAfterCrash) => 0.45,
             (Mode::Plain, Self::MarkersAfterCrash) => 0.36,
             (Mode::Plain, Self::NewTargetUnseen) => 0.14,

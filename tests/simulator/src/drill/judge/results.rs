@@ -108,6 +108,9 @@ impl Drill {
         let longest_ms = intervals.max().unwrap_or(0);
         let windows = self.windows(&by_target, longest_ms);
         for rule in &shaping.rules {
+            let held = by_target.values();
+            let held = held.filter_map(|records| self.held_value_lost(rule, records));
+            let windows = Vec::from_iter(windows.iter().cloned().chain(held));
             self.check_rule(rule, &by_target, &windows, database, watch);
         }
         if !shaping.drop_input {
@@ -356,6 +359,22 @@ impl Drill {
         windows
     }
 
+    /// The time of a target's very last scrape, if `dedup_interval` was holding it back when its
+    /// node lost its inputs. For a target that goes on, the next scrape shows that loss.
+    fn held_value_lost(&self, rule: &AggregationRule, records: &[&Record]) -> Option<Window> {
+        let last = records.iter().rfind(|record| record.samples != 0)?;
+        let at_ms = last.timestamp_ms;
+        let held = at_ms..=at_ms + rule.interval_ms as Ms;
+        let mut losses = self.books.inputs_lost.iter();
+        let is_lost = losses.any(|(id, lost_ms)| *id == last.node && held.contains(lost_ms));
+        let instance = Some(last.target.instance);
+        (is_lost && rule.dedup_interval_ms > 0).then_some((
+            at_ms..=at_ms,
+            instance,
+            Limit::HeldValueLost,
+        ))
+    }
+
     fn check_rule(
         &self,
         rule: &AggregationRule,
@@ -425,8 +444,13 @@ impl Drill {
             };
             let more = found.unwrap_or(0.0) - expected.unwrap_or(0.0);
             let is_small = || more.abs() <= series.doubtful_part(windows, end_ms);
-            let mut limit = excuse(windows, Some(&series.instances), end_ms, interval_ms)
-                .filter(|limit| *limit != Limit::RemovedTargetRevived || is_small());
+            let mut limit =
+                excuse(windows, Some(&series.instances), end_ms, interval_ms).filter(|limit| {
+                    match limit {
+                        Limit::RemovedTargetRevived | Limit::HeldValueLost => is_small(),
+                        _ => true,
+                    }
+                });
             if limit.is_none() && more >= 0.0 {
                 // A node that returns adds what its crash has left out.
                 let missing = match is_increase(output) {

@@ -2,6 +2,7 @@
 
 use super::*;
 use crate::drill::plan::NODES;
+use crate::drill::targets;
 
 const RULE_MS: Ms = 4 * SECOND;
 /// The end of the interval whose result is wrong.
@@ -31,6 +32,27 @@ fn constant(value: f64, times: RangeInclusive<Ms>) -> Input {
         points: times.clone().map(point).collect(),
         scraped_by: times.map(|at_ms| (at_ms, 0)).collect(),
         ..Input::default()
+    }
+}
+
+fn record(node: NodeId, at_ms: Ms, samples: targets::Series) -> Record {
+    Record {
+        target: Target {
+            instance: 1,
+            is_relabelled: false,
+            key: 1,
+            url: 1,
+            interval_ms: INTERVAL_MS,
+        },
+        node,
+        logged_ms: at_ms,
+        timestamp_ms: at_ms,
+        samples,
+        markers: STEADY & !samples,
+        succeeded_ms: None,
+        continues: false,
+        is_new: false,
+        end: None,
     }
 }
 
@@ -125,24 +147,6 @@ fn a_new_target_may_miss_a_sum_for_one_scrape_interval_if_a_node_does_not_return
 
 #[test]
 fn a_handover_expires_only_on_another_node_and_after_its_time() {
-    let record = |node, at_ms, samples| Record {
-        target: Target {
-            instance: 1,
-            is_relabelled: false,
-            key: 1,
-            url: 1,
-            interval_ms: INTERVAL_MS,
-        },
-        node,
-        logged_ms: at_ms,
-        timestamp_ms: at_ms,
-        samples,
-        markers: STEADY & !samples,
-        succeeded_ms: None,
-        continues: false,
-        is_new: false,
-        end: None,
-    };
     let is_excused = |node, ended_after_ms| {
         let last = record(0, START_MS, STEADY);
         let end = record(node, START_MS + ended_after_ms, 0);
@@ -153,4 +157,23 @@ fn a_handover_expires_only_on_another_node_and_after_its_time() {
     assert!(!is_excused(1, UNASSIGNED_MS - 1));
     assert!(!is_excused(1, 2 * UNASSIGNED_MS));
     assert!(!is_excused(0, UNASSIGNED_MS));
+}
+
+#[test]
+fn a_held_value_excuses_only_its_own_part_and_only_if_its_node_has_just_lost_it() {
+    let last = record(0, END_MS - 1, STEADY);
+    let passes_with = |dedup_interval_ms, loss, error| {
+        let mut drill = ended_run();
+        drill.books.inputs_lost.push(loss);
+        let endpoints = drill.setup.endpoints(None);
+        let mut rule = AggregationRule::clone(&endpoints[0].shaping.as_ref().unwrap().rules[0]);
+        rule.dedup_interval_ms = dedup_interval_ms;
+        let window = drill.held_value_lost(&rule, &[&last]);
+        passes(&drill, window.as_slice(), START_MS, error)
+    };
+    assert!(passes_with(2_000, (0, END_MS), -DOUBTFUL_VALUE));
+    assert!(!passes_with(2_000, (0, END_MS), -DOUBTFUL_VALUE - 1.0));
+    assert!(!passes_with(2_000, (0, END_MS + RULE_MS), -DOUBTFUL_VALUE));
+    assert!(!passes_with(2_000, (1, END_MS), -DOUBTFUL_VALUE));
+    assert!(!passes_with(0, (0, END_MS), -DOUBTFUL_VALUE));
 }
