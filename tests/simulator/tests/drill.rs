@@ -50,6 +50,7 @@ const RARE: &[u64] = &[
     226160558, // A WAL moves after its full disk has taken the records that others wait for.
     226161366, // All others restart while a killed node waits to rejoin.
     630000309, // New labels hold for a moment, in which their owner crashes before it scrapes.
+    260418620, // A sick node is slow to leave, while all its peers restart.
 ];
 
 const RARE_SHAPED: &[u64] = &[

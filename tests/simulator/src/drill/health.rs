@@ -1,7 +1,7 @@
 //! Supplies the real health checks with measurements and the peers' reports, like the engine's
 //! `clustering/fitness.rs`.
 
-use super::node::Round;
+use super::node::{Phase, Round};
 use super::plan::Kind;
 use super::targets::{JOBS, job_id};
 use super::{Drill, Ms, SECOND, now};
@@ -129,8 +129,11 @@ impl Drill {
             .conclude(round.asked, &own, &peers, false, now_ms);
         let after = Vec::from_iter(node.checks.faults().cloned());
         if after != before {
-            self.watch
-                .note_faults((id, node.started_ms), &before, &after, self.now_ms);
+            // A node that is leaving has given up its targets anyway.
+            if node.phase == Phase::Running {
+                self.watch
+                    .note_faults((id, node.started_ms), &before, &after, self.now_ms);
+            }
             self.note(id, format_args!("has the faults {after:?}"));
         }
     }
