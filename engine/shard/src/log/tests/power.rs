@@ -152,5 +152,8 @@ fn no_power_cut_loses_invents_or_reorders_anything() {
     let cuts = totals.cuts.into_inner();
     let thinned = totals.thinned.into_inner();
     assert!(cuts > 20 * cases, "{cuts} power cuts only");
-    assert!(thinned > cases, "{thinned} segments made smaller only");
+    // Few cases make a segment smaller, so a range of other cases may have hardly any.
+    if (first, cases) == (1, CASES) {
+        assert!(thinned > cases, "{thinned} segments made smaller only");
+    }
 }
