@@ -51,6 +51,7 @@ const RARE: &[u64] = &[
     226161366, // All others restart while a killed node waits to rejoin.
     630000309, // New labels hold for a moment, in which their owner crashes before it scrapes.
     260418620, // A sick node is slow to leave, while all its peers restart.
+    124437666, // Two nodes take a target over without an outage, and one makes up for a slot.
 ];
 
 const RARE_SHAPED: &[u64] = &[

@@ -151,16 +151,12 @@ impl Custody {
             // placed at a far older point.
             let age_ms = self.now.unix_ms.abs_diff(wait.closed_unix_ms());
             let is_new = age_ms < DISAGREEMENT_MS_MAX && wait.closed_unix_ms() <= last_ms;
-            is_new && wait.is_guess()
+            is_new && (wait.is_guess() || wait.holder_state.has_crashed())
         };
-        let overlaps = self.wals[&OWN_WAL]
-            .waits
-            .for_wal(source)
-            .iter()
-            .filter(is_overlap);
+        let overlaps = self.wals[&OWN_WAL].waits.iter().filter(is_overlap);
         let overlaps =
             overlaps.map(|wait| (wait.positions.clone(), BTreeSet::from_iter(wait.keys())));
-        for (from, own) in Vec::from_iter(overlaps) {
+        for (from, own) in BTreeSet::from_iter(overlaps) {
             let shared = Vec::from_iter(keys.iter().copied().filter(|key| own.contains(key)));
             if !shared.is_empty() {
                 let wait = self.new_wait(source.clone(), id, self.group_by_shard(&shared));
