@@ -11,7 +11,7 @@ use crate::protocol::{WalId, WalLocation};
 use ringscrape_cluster::{Now, View};
 use ringscrape_remote_write::internal::EVERY_TARGET;
 use ringscrape_wal::scrape::Position;
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 /// A handover is confirmed after this time even if its fence is not saved yet, because a hanging
@@ -154,8 +154,11 @@ impl Custody {
             is_new && (wait.is_guess() || wait.holder_state.has_crashed())
         };
         let overlaps = self.wals[&OWN_WAL].waits.iter().filter(is_overlap);
-        let overlaps =
-            overlaps.map(|wait| (wait.positions.clone(), BTreeSet::from_iter(wait.keys())));
+        // A fence may have a wait for each WAL of the cluster, all with the same targets.
+        let fences = BTreeMap::from_iter(overlaps.map(|wait| (wait.number, wait)));
+        let overlaps = fences
+            .into_values()
+            .map(|wait| (wait.positions.clone(), BTreeSet::from_iter(wait.keys())));
         for (from, own) in BTreeSet::from_iter(overlaps) {
             let shared = Vec::from_iter(keys.iter().copied().filter(|key| own.contains(key)));
             if !shared.is_empty() {
