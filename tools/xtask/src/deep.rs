@@ -12,7 +12,7 @@ use crate::test::{self, Settings};
 use crate::{checked, deny, fuzz, lint, packages, public_items, released, run, simulations};
 
 /// The variables that make the randomised tests run more cases. Property tests draw new cases, but
-/// keep their own counts, because the cost of a case differs a thousandfold among them.
+/// keep their own counts, because some have far more costly cases than others.
 const MORE_CASES: [(&str, &str); 4] = [
     ("RINGSCRAPE_TEST_SENDER_SEEDS", "1000"),
     ("RINGSCRAPE_TEST_KILLS", "200"),

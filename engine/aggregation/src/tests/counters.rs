@@ -244,6 +244,17 @@ fn a_total_goes_on_after_a_long_stop_with_other_shards() {
     assert!(totals.split(' ').count() < 40, "{totals}");
 }
 
+/// Hands the target of the `last` scrape over to `b` at `second`, and returns what is sent to it.
+fn hand_over(from: &mut Process, last: Scrape, second: i64, next_slot: i64) -> Arc<Scrape> {
+    let (key, now_ms) = (last.target.key, ms(second));
+    let Shard { intake, wal, .. } = from.shard(key);
+    let handover = ("b".into(), last.into());
+    intake.hand_over(handover, (now_ms, ms(next_slot)), wal, now_ms);
+    from.run_until(second);
+    let mut due = from.shard(key).intake.take_handovers(now_ms);
+    due.next().unwrap().1
+}
+
 #[test]
 fn a_move_counts_each_increase_and_each_gauge_once() {
     let rule = "match: x, by: [job], outputs: [total, sum, rate_sum]";
@@ -252,11 +263,7 @@ fn a_move_counts_each_increase_and_each_gauge_once() {
         a.scrape(1, second, &[("x", 100.0 + second as f64)]);
     }
     a.run_until(23);
-    let Shard { intake, wal, .. } = a.shard(1);
-    let handover = ("b".into(), scrape(1, 22, &[("x", 0.0)]).into());
-    intake.hand_over(handover, (ms(23), ms(32)), wal, ms(23));
-    a.run_until(23);
-    let (_, handover) = a.shard(1).intake.take_handovers(ms(23)).next().unwrap();
+    let handover = hand_over(&mut a, scrape(1, 22, &[("x", 0.0)]), 23, 32);
     let bytes = ringscrape_wal::handover::encode(&[handover]);
     let handover = &ringscrape_wal::handover::decode(&bytes).unwrap()[0];
     b.run_until(23);
@@ -289,11 +296,7 @@ fn a_first_counter_is_new_after_a_move_and_failed_scrapes_which_delay_no_result(
         a.scrape(1, second, &[("y", 1.0)]);
     }
     a.run_until(23);
-    let Shard { intake, wal, .. } = a.shard(1);
-    let handover = ("b".into(), scrape(1, 22, &[("y", 0.0)]).into());
-    intake.hand_over(handover, (ms(23), ms(32)), wal, ms(23));
-    a.run_until(23);
-    let (_, handover) = a.shard(1).intake.take_handovers(ms(23)).next().unwrap();
+    let handover = hand_over(&mut a, scrape(1, 22, &[("y", 0.0)]), 23, 32);
     b.run_until(23);
     let Shard { intake, wal, .. } = b.shard(1);
     intake.receive_handover(&handover, true, wal, ms(23));
@@ -320,11 +323,7 @@ fn a_counter_is_new_after_the_move_of_a_target_that_was_not_up_yet() {
     a.discover(1);
     a.scrape(1, 18, &[]);
     a.run_until(21);
-    let Shard { intake, wal, .. } = a.shard(1);
-    let handover = ("b".into(), scrape(1, 18, &[]).into());
-    intake.hand_over(handover, (ms(21), ms(23)), wal, ms(21));
-    a.run_until(21);
-    let (_, handover) = a.shard(1).intake.take_handovers(ms(21)).next().unwrap();
+    let handover = hand_over(&mut a, scrape(1, 18, &[]), 21, 23);
     b.run_until(21);
     let Shard { intake, wal, .. } = b.shard(1);
     intake.receive_handover(&handover, true, wal, ms(21));
@@ -341,11 +340,7 @@ fn a_handover_that_is_passed_on_counts_once_in_each_interval() {
     a.scrape(1, 8, &[("x", 108.0)]);
     a.scrape(1, 13, &[("x", 113.0)]);
     a.run_until(13);
-    let Shard { intake, wal, .. } = a.shard(1);
-    let handover = ("b".into(), scrape(1, 13, &[("x", 0.0)]).into());
-    intake.hand_over(handover, (ms(14), ms(18)), wal, ms(14));
-    a.run_until(14);
-    let (_, handover) = a.shard(1).intake.take_handovers(ms(14)).next().unwrap();
+    let handover = hand_over(&mut a, scrape(1, 13, &[("x", 0.0)]), 14, 18);
     let Shard { intake, wal, .. } = b.shard(1);
     intake.receive_handover(&handover, false, wal, ms(14));
     intake.note_forwarded(1, wal, ms(21));
@@ -369,11 +364,7 @@ fn a_withdrawn_target_counts_here_if_no_other_node_gets_its_handover() {
         a.scrape(1, 8, &[("x", 108.0)]);
         a.scrape(1, 13, &[("x", 113.0)]);
         a.run_until(13);
-        let Shard { intake, wal, .. } = a.shard(1);
-        let handover = ("b".into(), scrape(1, 13, &[("x", 0.0)]).into());
-        intake.hand_over(handover, (ms(14), ms(18)), wal, ms(14));
-        a.run_until(14);
-        let (_, handover) = a.shard(1).intake.take_handovers(ms(14)).next().unwrap();
+        let handover = hand_over(&mut a, scrape(1, 13, &[("x", 0.0)]), 14, 18);
         let Shard { intake, wal, .. } = b.shard(1);
         intake.receive_handover(&handover, true, wal, ms(14));
         intake.withdraw((1, 5_000), wal, ms(withdrawn_s));
