@@ -14,7 +14,7 @@ use ringscrape_tests::recorder::Recorder;
 use ringscrape_tests::{debian, wait};
 
 const LIMIT: Duration = Duration::from_secs(60);
-const TARGETS: usize = 16;
+const TARGETS: usize = 24;
 /// A target's two `+Inf` buckets rise by 40 per scrape, and by up to 1,000 when one comes back, as
 /// happens in every sixth.
 const INCREASE_PER_S_MAX: f64 = 250.0;

@@ -11,7 +11,7 @@ use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::time::Duration;
 
 const LIMIT: Duration = Duration::from_secs(120);
-const TARGETS: u64 = 16;
+const TARGETS: u64 = 24;
 
 /// A histogram of 4 series for each of these users, the newest first, and then 5 other series.
 fn body(users: std::ops::Range<u64>) -> Page {
@@ -256,7 +256,7 @@ fn a_flood_takes_only_what_the_others_leave_of_a_budget() {
         let groups = exporter.static_configs(targets, "n");
         json!({"job_name": name, "static_configs": groups})
     };
-    let mut shop = job("shop", TARGETS);
+    let mut shop = job("shop", 16);
     shop["series_budget"] = json!(400);
     let service = json!({
         "enabled": true, "kvstore": {"store": "gossip"}, "allow_networks": ["127.0.0.0/8"],
@@ -297,7 +297,7 @@ fn a_flood_takes_only_what_the_others_leave_of_a_budget() {
     );
 
     // New targets get their series from the flood's part.
-    shop["static_configs"] = exporter.static_configs(TARGETS + 4, "n");
+    shop["static_configs"] = exporter.static_configs(20, "n");
     let text = config(&prometheus, more(&shop));
     nodes.iter().for_each(|node| node.reload(&text));
     wait_for(&prometheus, &of_flood("shop"), 400.0 - 19.0 * 13.0);

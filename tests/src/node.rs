@@ -273,6 +273,13 @@ pub fn addresses(nodes: &[Node]) -> String {
 #[track_caller]
 pub fn wait_shared<'a>(nodes: impl IntoIterator<Item = &'a Node>, targets: usize) {
     let running: Vec<&Node> = nodes.into_iter().filter(|n| n.running.is_some()).collect();
+    // The targets' ports differ from run to run, and so do their owners.
+    let count = running.len() as f64;
+    let chance = count * (1.0 - 1.0 / count).powf(targets as f64);
+    assert!(
+        chance < 0.001,
+        "one of {count} nodes would too often get none of {targets} targets; use more targets"
+    );
     let shares = || -> Vec<u64> { running.iter().map(|node| node.targets()).collect() };
     let state = || {
         let status = |node: &&Node| node.get("/metrics").map_or(0, |response| response.status);
