@@ -147,13 +147,13 @@ fn flood(
     let paths: Vec<String> = (0..bad.0).map(path).collect();
     let mut bad = job(dir, "bad", hostile.address(), &paths);
     bad["scrape_native_histograms"] = true.into();
+    // Read more often, these bodies take all the CPU of a slow host, and then every target is late.
+    bad["scrape_interval"] = LONG_INTERVAL.into();
+    bad["scrape_timeout"] = LONG_INTERVAL.into();
     // At full size, an endless body may not get enough of the CPU to reach the limit in time.
     let mut reasons = vec![NO_MEMORY, "repeats the same few series"];
     if good.targets >= 1_000 {
         reasons.push("deadline exceeded");
-    } else {
-        bad["scrape_interval"] = LONG_INTERVAL.into();
-        bad["scrape_timeout"] = LONG_INTERVAL.into();
     }
     let mut converted = bad.clone();
     converted["job_name"] = "converted".into();
