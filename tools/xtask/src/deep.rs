@@ -112,15 +112,8 @@ fn prepare(root: &Path, report: &mut Report) -> Settings {
     settings
 }
 
-/// Runs fewer tests at a time than the usual run, because those marked `#[ignore]` need more CPU.
-/// The whole run takes no longer for that, since the parts that compute end last.
 fn end_to_end(suites: &Programs, settings: &Settings, report: &mut Report) {
-    let finish = |mut command: Command| {
-        let (name, threads) = test::FEWER_THREADS;
-        command.env(name, std::env::var_os(name).unwrap_or(threads.into()));
-        settings.apply(command)
-    };
-    suites.run("end-to-end", finish, report);
+    suites.run("end-to-end", |command| settings.apply(command), report);
 }
 
 /// Runs the usual tests of `crash` and `surface` with epoll instead of io_uring.

@@ -5,7 +5,7 @@ use std::process::{Command, Stdio};
 
 use crate::report::Report;
 use crate::tools::Tool;
-use crate::{checked, junit, run};
+use crate::{admission, checked, junit, run};
 
 const NEXTEST: Tool = Tool {
     name: "cargo-nextest",
@@ -70,8 +70,19 @@ impl Programs {
         command.args(["--show-progress=none", "--no-input-handler"]);
         command.arg("--binaries-metadata").arg(&self.list);
         command.arg("--cargo-metadata").arg(&self.workspace);
+        let slots = reports(&self.root).join(format!("{profile}-slots"));
+        command.arg(admission::nextest_flag(&slots));
         let name = format!("{profile} tests");
-        let mut complaints = report.timed(&name, |_| run::shown(&mut finish(command)));
+        let mut complaints = report.timed(&name, |_| {
+            admission::control(&slots, || run::shown(&mut finish(command))).unwrap_or_else(
+                |error| {
+                    vec![format!(
+                        "cannot pace the tests in {}: {error}",
+                        slots.display()
+                    )]
+                },
+            )
+        });
         let failed_before = report.failed();
         let xml = std::fs::read_to_string(&results).map_err(|error| error.to_string());
         match xml.and_then(|xml| junit::read(&xml).map_err(|error| error.to_string())) {

@@ -81,7 +81,9 @@ pub(crate) fn in_idle_time(command: &Command) -> Command {
         return at_usual_priority(command);
     }
     let mut idle = Command::new("chrt");
-    idle.args(["--idle", "0"]).arg(command.get_program());
+    // Only with a positive nice value does the kernel count its time apart; see `admission`.
+    idle.args(["--idle", "0", "nice"])
+        .arg(command.get_program());
     with_settings_of(idle, command)
 }
 

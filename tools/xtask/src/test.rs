@@ -6,7 +6,6 @@
 use std::ffi::OsString;
 use std::path::Path;
 use std::process::Command;
-use std::time::{Duration, Instant};
 
 use crate::nextest::Programs;
 use crate::report::Report;
@@ -18,10 +17,6 @@ const END_TO_END: &str = "ringscrape-tests";
 const NEED_PROGRAM: [&str; 2] = [END_TO_END, "xtask"];
 /// A fixed seed for property tests, so that a new failure points to a change of the code.
 const SAME_CASES: (&str, &str) = ("PROPTEST_RNG_SEED", "1");
-/// How many end-to-end tests run at a time if the usual number would leave them too little CPU.
-pub(crate) const FEWER_THREADS: (&str, &str) = ("NEXTEST_TEST_THREADS", "9");
-/// Only a slow host takes this long to build the program and its suites.
-const SLOW_BUILD: Duration = Duration::from_mins(9);
 
 /// What a run tells its tests.
 #[derive(Debug)]
@@ -64,17 +59,11 @@ impl Settings {
 /// Runs all tests that are not marked `#[ignore]`.
 pub(crate) fn usual(root: &Path, report: &mut Report) {
     let settings = Settings::usual(root);
-    let began = Instant::now();
     let Some(suites) = build_suites(root, report) else {
         return;
     };
-    // Fewer threads cost no time after a slow build, because that of the unit tests is slower yet.
-    let for_suites = match began.elapsed() > SLOW_BUILD {
-        true => Settings::new(root, &[SAME_CASES, FEWER_THREADS]),
-        false => Settings::usual(root),
-    };
     report.side_by_side(
-        |report| suites.run("end-to-end", |command| for_suites.apply(command), report),
+        |report| suites.run("end-to-end", |command| settings.apply(command), report),
         |report| units(root, &settings, report),
     );
 }
