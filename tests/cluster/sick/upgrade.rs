@@ -1,5 +1,6 @@
 //! Tests that upgrades and rollbacks during an outage lose no sample.
 
+use ringscrape_tests::command::assert_contains;
 use ringscrape_tests::files::write_file;
 use ringscrape_tests::{debian, node, wait};
 use serde_json::{Value, json};
@@ -191,6 +192,25 @@ fn a_cluster_of_5105ec7c_is_upgraded_and_rolled_back_during_an_outage_with_empty
     upgrade_and_roll_back_in_outage("5105ec7c");
 }
 
+/// Stops a node so that peers have all its WALs. If the copying times out, as it can on a busy
+/// machine, the node says to keep its disk and to start it again.
+fn move_all_wals(bed: &mut Bed, index: usize) {
+    for _ in 0..2 {
+        bed.wait_rounds(2);
+        bed.nodes[index].signal(libc::SIGTERM);
+        bed.nodes[index].process().wait_for_log("INFO stopped");
+        let log = bed.nodes[index].process().log();
+        bed.nodes[index].wait_stopped();
+        if !log.contains("keep this disk") {
+            return assert_contains(&log, "another node has adopted");
+        }
+        eprintln!("{log}");
+        bed.start(index);
+        node::wait_shared(&bed.nodes, TARGETS);
+    }
+    panic!("{} has kept a WAL twice", NAMES[index]);
+}
+
 fn upgrade_and_roll_back_in_outage(commit: &str) {
     let Some((program, mut bed)) = debian::released(commit).zip(Bed::exposing(stamped_page)) else {
         return;
@@ -205,7 +225,7 @@ fn upgrade_and_roll_back_in_outage(commit: &str) {
     for program in [None, Some(program)] {
         for (index, name) in NAMES.into_iter().enumerate() {
             bed.nodes.iter().for_each(assert_no_alarm);
-            stop_with(&mut bed, index, "another node has adopted");
+            move_all_wals(&mut bed, index);
             std::fs::remove_dir_all(bed.file(name, "data")).expect("the disk can be emptied");
             bed.nodes[index].set_program(program.clone());
             bed.start(index);
