@@ -306,10 +306,13 @@ fn a_flood_takes_only_what_the_others_leave_of_a_budget() {
         "count({job='shop',__name__=~'wait.*|other'})",
         400.0,
     );
-    nodes.iter_mut().for_each(Node::kill);
-    let whole = "count(count_over_time(other{n='0'}[1h]) \
-                 == on (job, n) group_left sum_over_time(up[1h]))";
-    assert_eq!(number(&prometheus, whole), 15.0);
+    // A scrape may arrive in several requests, so the counts agree only up to a past time.
+    let end = number(&prometheus, "vector(time())");
+    let whole = format!(
+        "count(count_over_time(other{{n='0'}}[1h] @ {end}) \
+         == on (job, n) group_left sum_over_time(up[1h] @ {end}))"
+    );
+    wait_for(&prometheus, &whole, 15.0);
     let lost = "max_over_time(scrape_series_limit_samples_dropped{n=~'[1-9]|1[0-5]'}[1h])";
     assert_eq!(number(&prometheus, &format!("max({lost})")), 0.0);
 }
